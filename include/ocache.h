@@ -444,6 +444,11 @@ int ocache_cluster_drain(struct ocache_client *client, const struct ocache_optio
  * majority, or has not found its cluster. */
 int ocache_cluster_recover(struct ocache_client *client, const struct ocache_options *opt,
                            struct ocache_error *err);
+/* The same, but no node drops the values that the removed members may have overwritten. A node of
+ * 0.8.0, whose `recovery` in struct ocache_replication is always empty, drops them anyway. */
+int ocache_cluster_recover_keeping_values(struct ocache_client *client,
+                                          const struct ocache_options *opt,
+                                          struct ocache_error *err);
 
 /* ---- replication: fields of type int may hold numbers that this version does not know ---- */
 
@@ -513,6 +518,8 @@ struct ocache_replication {
     uint32_t ownerless_ppm;                /* millionths of the ring whose owners are all down */
     const int *votes;                      /* enum ocache_vote, one for each of `members` */
     const char *refusal;                   /* why it refuses requests; "" if it does not */
+    const char
+        *recovery; /* what ocache_cluster_recover would remove and drop; "" if it would fail */
 };
 
 /* Asks the node at `address`, which is one of the client's addresses or of an active node of its

@@ -198,6 +198,9 @@ struct ocache_node_extras {
     /* [0] If not 0, `seeds` resolves to every node, this one included. A new cluster then starts
      * only once each node finds itself in the answer. */
     uint64_t seeds_complete;
+    /* [0] If not 0, every earlier process with this `node_id` has ended. A cluster that has lost
+     * most data directories then starts again by itself, even if its nodes have moved. */
+    uint64_t node_id_unique;
 };
 
 /* As ocache_node_start; `extras` may be NULL. */

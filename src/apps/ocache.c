@@ -343,7 +343,8 @@ int main(int argc, char **argv) {
     log_options(&o);
     struct ocache_node_extras extras = {.size = sizeof extras,
                                         .allowed_hosts = app.allowed_hosts,
-                                        .seeds_complete = app.seeds_complete};
+                                        .seeds_complete = app.seeds_complete,
+                                        .node_id_unique = app.node_id_unique};
     if (ocache_node_start_with(&cfg, &extras, &node, &err) != 0) {
         oc_log(OC_LOG_ERROR, "cannot start", OC_F_STR("reason", err.message));
         oc_opts_done(&o);

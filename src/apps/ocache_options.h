@@ -151,6 +151,10 @@
     X(BOOL, seeds_complete, "seeds-complete", "false",                                             \
       "The seeds resolve to every node, this one included, as a headless Service does. A new "     \
       "cluster then starts only once each node finds itself in the answer.")                       \
+    X(BOOL, node_id_unique, "node-id-unique", "false",                                             \
+      "Declare that a process starts only once every earlier one with its -node-id has ended, as " \
+      "in a StatefulSet. A cluster that has lost most data directories then starts again by "      \
+      "itself, even if its nodes have moved. If that is not true, reads can be stale.")            \
     X(UINT64, tokens, "tokens", "512",                                                             \
       "Number of virtual nodes (ring tokens). More spread the keys more evenly.", .min = 1,        \
       .max = 4096)                                                                                 \

@@ -138,7 +138,8 @@ static const struct command commands[] = {
       "node at --addr to other nodes, shows the progress, and removes the node permanently. "
       "'recover' makes the node at --addr serve again after a majority of the nodes is lost "
       "permanently. Values that only they had replaced or deleted can return. Stop those nodes "
-      "first: if they still run, both sides serve and reads return stale values.",
+      "first: if they still run, both sides serve and reads return stale values. "
+      "--dry-run says what it would drop.",
       "topology|node|epoch|owner|watch|forget|leave|drain|recover"},
      "cluster topology|node <id or key>|epoch|owner <key>|watch|forget <id>|leave|drain|recover "
      "[flags]",

@@ -471,21 +471,52 @@ static int leave(struct cli *cli) {
     return cli_flush();
 }
 
-static int recover(struct cli *cli) {
+/* Says what a recovery would do. False if the node cannot tell. */
+static bool explain_recovery(struct cli *cli) {
     struct ocache_options opt = cli_operation(cli);
+    struct ocache_replication *r = NULL;
+    struct ocache_error err = {0};
+    bool known =
+        ocache_replication_get(cli->client, cli->opt->addr.items[0], &opt, &r, &err) == 0 &&
+        r->recovery[0] != 0;
+
+    if (known && cli->opt->dry_run && cli->opt->json) {
+        cli_print_json_text("{\n  \"recovery\": ", r->recovery);
+        printf("\n}\n");
+    } else if (known) {
+        fprintf(cli->opt->dry_run ? stdout : stderr, "Recovery: %s.\n", OC_SHOWN(r->recovery));
+    }
+    ocache_replication_free(r);
+    return known;
+}
+
+static int recover(struct cli *cli) {
     struct ocache_error err = {0};
 
     if (cli->opt->addr.count != 1) {
         fprintf(stderr, "Error: 'cluster recover' needs exactly one address in --addr.\n");
         return CLI_FAILED;
     }
-    if (ocache_cluster_recover(cli->client, &opt, &err) != 0) {
+    /* A node of 0.8.0 would ignore --keep-values, and drop them. */
+    if (!explain_recovery(cli) && (cli->opt->dry_run || cli->opt->keep_values)) {
+        fprintf(stderr, "Error: this node does not refuse requests for lack of a majority, or runs "
+                        "a release without this flag: /ready has its state.\n");
+        return CLI_FAILED;
+    }
+    if (cli->opt->dry_run) {
+        return cli_flush();
+    }
+    struct ocache_options opt = cli_operation(cli);
+    int rv = cli->opt->keep_values ? ocache_cluster_recover_keeping_values(cli->client, &opt, &err)
+                                   : ocache_cluster_recover(cli->client, &opt, &err);
+
+    if (rv != 0) {
         return cli_failed("Recover", &err);
     }
     fprintf(stderr,
             "Warning: this node now serves without the members that it does not reach, and their "
-            "values are lost. Values that only they had replaced or deleted can return. During the "
-            "upgrade from 0.7.0, this node may also drop its own values. If those members still "
+            "values are lost. Values that only they had replaced or deleted can return. If those "
+            "members still "
             "run, both sides serve and reads return stale values: "
             "stop them, and empty their data directories before they start again.\n");
     if (cli->opt->json) {
@@ -572,6 +603,10 @@ int cli_cluster(struct cli *cli) {
             fprintf(stderr, "Name the node by its address: ocachecli cluster %s --addr HOST:PORT\n",
                     kinds[k].name);
         }
+        return CLI_FAILED;
+    }
+    if (cli->opt->dry_run && kinds[k].act != recover) {
+        fprintf(stderr, "Error: 'cluster %s' has no --dry-run\n", kinds[k].name);
         return CLI_FAILED;
     }
     if (cli_connect(cli, 0) != 0) {

@@ -70,8 +70,10 @@
     X(BOOL, all, "all", "false", "Allow an empty prefix, which deletes every key.",                \
       .commands = "del")                                                                           \
     X(BOOL, dry_run, "dry-run", "false",                                                           \
-      "Count the keys that --prefix or --all would delete, and delete nothing.",                   \
-      .commands = "del")                                                                           \
+      "Change nothing. Count the keys that 'del' with --prefix or --all would delete, or say "     \
+      "what "                                                                                      \
+      "'cluster recover' would remove and drop.",                                                  \
+      .commands = "del cluster")                                                                   \
     X(UINT64, limit, "limit", "0", "Stop after this many keys. 0 means no limit.",                 \
       .commands = "list ls")                                                                       \
     X(BOOL, allow_partial, "allow-partial", "false",                                               \
@@ -83,8 +85,10 @@
     X(DURATION, interval_ns, "interval", "1s",                                                     \
       "Polling interval of 'cluster watch' and 'cluster drain'.", .commands = "cluster")           \
     X(BOOL, keep_values, "keep-values", "false",                                                   \
-      "With 'cluster forget', keep the values that nodes hide because that member is absent. Old " \
-      "values return if it ran while another node was away. Name all absent members, as in a,b.",  \
+      "With 'cluster forget' or 'cluster recover', keep the values that an absent member may "     \
+      "have "                                                                                      \
+      "overwritten. Old values return if it ran while another node was away. For 'forget', name "  \
+      "all absent members, as in a,b.",                                                            \
       .commands = "cluster")                                                                       \
     X(INT64, connection_pool_size, "connection-pool-size", "4",                                    \
       "Number of connections per address.", .commands = "bench", .min = 1, .max = 64)              \

@@ -50,7 +50,7 @@ enum cl_kind {
     CL_FORGET, /* key: the node's id */
     CL_LEAVE,
     CL_DRAIN,
-    CL_RECOVER,
+    CL_RECOVER,     /* value: the request, encoded */
     CL_REPLICATION, /* key: a node's address, or nothing */
     CL_INFO,        /* likewise */
     CL_KEEP_VALUES, /* key: a node's address; value: the request, encoded */

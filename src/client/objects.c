@@ -479,15 +479,38 @@ int ocache_cluster_drain(struct ocache_client *client, const struct ocache_optio
     return rv != 0 ? rv : tell(client, CL_DRAIN, OC_SPAN_EMPTY, 0, opt, err);
 }
 
-int ocache_cluster_recover(struct ocache_client *client, const struct ocache_options *opt,
-                           struct ocache_error *err) {
+static int recover(struct ocache_client *client, struct oc_span request,
+                   const struct ocache_options *opt, struct ocache_error *err) {
     int rv = cl_refuse_on_loop(client, err);
 
-    if (rv == 0 && client->pool_count != 1) {
-        rv = cl_error_set(err, OCACHE_FAILED_PRECONDITION,
-                          "to recover a cluster, the client must have exactly one address");
+    if (rv != 0) {
+        return rv;
     }
-    return rv != 0 ? rv : tell(client, CL_RECOVER, OC_SPAN_EMPTY, 0, opt, err);
+    if (client->pool_count != 1) {
+        return cl_error_set(err, OCACHE_FAILED_PRECONDITION,
+                            "to recover a cluster, the client must have exactly one address");
+    }
+    struct cl_waiter w = CL_WAITER_INIT;
+    struct cl_op *op =
+        cl_op_new(client, CL_RECOVER, opt, OC_SPAN_EMPTY, OC_SPAN_EMPTY, OC_SPAN_EMPTY, request);
+
+    if (op != NULL) {
+        op->addr = 0;
+    }
+    rv = ask(op, &w, err);
+    cl_waiter_done(&w);
+    return rv;
+}
+
+int ocache_cluster_recover(struct ocache_client *client, const struct ocache_options *opt,
+                           struct ocache_error *err) {
+    return recover(client, OC_SPAN_EMPTY, opt, err);
+}
+
+int ocache_cluster_recover_keeping_values(struct ocache_client *client,
+                                          const struct ocache_options *opt,
+                                          struct ocache_error *err) {
+    return recover(client, OC_SPAN_LIT("\x08\x01"), opt, err); /* keep_values = true */
 }
 
 static int ask_node(struct ocache_client *client, enum cl_kind kind, const char *address,

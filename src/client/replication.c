@@ -3,9 +3,10 @@
 
 #include "client/client_internal.h"
 
-#define MEMBERS_FIELD 12u
-#define REFUSAL_FIELD 14u
-#define FIELDS        14u /* the fields of `struct fields` are below this */
+#define MEMBERS_FIELD  12u
+#define REFUSAL_FIELD  14u
+#define RECOVERY_FIELD 15u
+#define FIELDS         14u /* the fields of `struct fields` are below this */
 
 /* A message whose first fields are texts and whose others are numbers. */
 struct fields {
@@ -122,6 +123,7 @@ struct ocache_replication *cl_replication_parse(struct oc_span message) {
         .ownerless_ppm = (uint32_t)f.numbers[13],
         .votes = votes,
         .refusal = "",
+        .recovery = "",
     };
     while (rc == 0 && oc_pb_next(&r, &field) == 1) {
         if (field.number == MEMBERS_FIELD) {
@@ -131,6 +133,8 @@ struct ocache_replication *cl_replication_parse(struct oc_span message) {
                      : OC_E_INVALID;
         } else if (field.number == REFUSAL_FIELD) {
             rc = read_text(&field, &at, &report->refusal);
+        } else if (field.number == RECOVERY_FIELD) {
+            rc = read_text(&field, &at, &report->recovery);
         }
     }
     if (rc != 0) {

@@ -372,6 +372,7 @@ bool cl_request_send(struct cl_op *op) {
     case CL_DELETE_PREFIX:
         return send_encoded(op, encode_delete_prefix);
     case CL_KEEP_VALUES:
+    case CL_RECOVER:
     case CL_MULTI_GET:
         return send_whole(op, op->value);
     case CL_CHANGE:

@@ -22,14 +22,15 @@ struct oc_lookup {
     pthread_mutex_t lock; /* the next */
     bool cancelled;
     struct oc_loop *loop;
-    void (*fn)(void *arg, const struct oc_host_addr *addrs, size_t addr_count, size_t failed);
+    void (*fn)(void *arg, const struct oc_host_addr *addrs, size_t addr_count, size_t failed,
+               size_t first_failed);
     /* Instead of `fn`. */
     void (*host_fn)(void *arg, const union oc_sockaddr *addrs, size_t count, const char *why);
     void *arg;
     int status;                                        /* of the last getaddrinfo */
     union oc_sockaddr sockaddrs[OC_CONNECT_ADDRS_MAX]; /* the first `addrs`, with their scopes */
     struct oc_host_addr addrs[OC_LOOKUP_ADDRS_MAX];
-    size_t addr_count, failed, count;
+    size_t addr_count, failed, first_failed, count;
     struct oc_lookup_name names[];
 };
 
@@ -115,7 +116,7 @@ static void deliver(struct oc_letter *letter) {
                    l->addr_count < OC_CONNECT_ADDRS_MAX ? l->addr_count : OC_CONNECT_ADDRS_MAX,
                    l->status != 0 ? gai_strerror(l->status) : "it has no address");
     } else if (!cancelled) {
-        l->fn(l->arg, l->addrs, l->addr_count, l->failed);
+        l->fn(l->arg, l->addrs, l->addr_count, l->failed, l->first_failed);
     }
     lookup_free(l);
 }
@@ -124,7 +125,9 @@ static void *lookup_main(void *arg) {
     struct oc_lookup *l = (struct oc_lookup *)arg;
 
     for (size_t i = 0; i < l->count; i++) {
-        l->failed += !look_up(l, &l->names[i]);
+        if (!look_up(l, &l->names[i]) && l->failed++ == 0) {
+            l->first_failed = i;
+        }
     }
     pthread_mutex_lock(&l->lock);
     bool cancelled = l->cancelled;
@@ -185,7 +188,7 @@ int oc_lookup_host(struct oc_loop *loop, const struct oc_lookup_name *name,
 
 int oc_lookup_start(struct oc_loop *loop, const char *const *texts, size_t count,
                     void (*fn)(void *arg, const struct oc_host_addr *addrs, size_t addr_count,
-                               size_t failed),
+                               size_t failed, size_t first_failed),
                     void *arg, struct oc_lookup **ret) {
     if (count > OC_LOOKUP_NAMES_MAX) {
         return OC_E_INVALID;

@@ -28,12 +28,12 @@ struct oc_lookup;
 bool oc_lookup_text_ok(const char *text);
 
 /* Look up `count` texts one after another on a thread of its own; `fn` is called once, on the loop,
- * with what was found and how many texts gave nothing. The loop must not be freed before that or
- * oc_lookup_cancel. The texts are copied. OC_E_INVALID for a text that is not ok or more of them
- * than OC_LOOKUP_NAMES_MAX, OC_E_EXHAUSTED. */
+ * with what was found, how many texts gave nothing, and the index of the first of those. The loop
+ * must not be freed before that or oc_lookup_cancel. The texts are copied. OC_E_INVALID for a text
+ * that is not ok or more of them than OC_LOOKUP_NAMES_MAX, OC_E_EXHAUSTED. */
 int oc_lookup_start(struct oc_loop *loop, const char *const *texts, size_t count,
                     void (*fn)(void *arg, const struct oc_host_addr *addrs, size_t addr_count,
-                               size_t failed),
+                               size_t failed, size_t first_failed),
                     void *arg, struct oc_lookup **ret);
 /* `fn` will not be called. On the loop's thread, or after its run. Does not wait: a resolver that
  * takes its time is left behind and ends by itself. */

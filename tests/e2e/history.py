@@ -168,6 +168,7 @@ def close_all(nodes):
     assert not any("Sanitizer" in log or "runtime error" in log for log in logs.values())
 
 
-def build_last_release():
-    subprocess.run([os.path.join(ROOT, "tools/build-previous"), "object"], check=True, timeout=3000)
-    return os.path.join(ROOT, ".deps/previous-object-0.7/build/src/apps/ocache")
+def build_release(release):
+    tool = os.path.join(ROOT, "tools/build-previous")
+    subprocess.run([tool, "object", release], check=True, timeout=3000)
+    return os.path.join(ROOT, f".deps/previous-object-{release}/build/src/apps/ocache")

@@ -183,6 +183,18 @@ def test_new_nodes_wait_for_their_seeds(make):
     all_joined(nodes)
 
 
+def test_a_seed_that_does_not_resolve_is_named(make):
+    nodes = make("ab", *LONG_LEASE, "-join-timeout", "1s")
+    typo = "a..b:7000"  # no resolver sends a query for an empty label
+    for node in nodes:
+        node.args += ["-seeds", ",".join([*(f"127.0.0.1:{n.gossip}" for n in nodes), typo])]
+        node.start(wait_ready=False)
+    named = f"waiting for the seed {typo}: it does not resolve"
+    for node in nodes:
+        wait_for(lambda node=node: named in node.log(), 90, "the seed to be named")
+        assert wait_for_refusal(node, "this node has not found").endswith(f"answer; {named}")
+
+
 def test_a_seed_may_have_another_address_than_its_node_announces(make):
     a, b = make("ab", *LONG_LEASE)
     a.args += ["-seeds", f"localhost:{a.gossip},localhost:{b.gossip}"]

@@ -185,8 +185,25 @@ def test_the_under_replicated_share_is_an_upper_bound_while_members_fill(replica
     )
 
 
-def test_a_join_names_only_the_member_that_is_down(replicas):
+def test_a_new_node_takes_the_place_of_a_crashed_one(replicas):
     r = replicas(3, 2)
+    one, two, three = r.nodes
+    settled(r.nodes)
+    r.write(one, count=60)
+    three.kill()
+    wait_for(lambda: all(" down " in members(n)["node2"] for n in (one, two)), 60, "the verdict")
+    four = r.add()
+    wait_for(four.ready, 60, "the copies")
+    assert {i: state.split()[0] for i, state in members(four).items()} == dict.fromkeys(
+        ("node0", "node1", "node3"), "full"
+    )
+    two.kill()
+    wait_for(lambda: all(" down " in members(n)["node1"] for n in (one, four)), 60, "the verdict")
+    r.check(four)
+
+
+def test_a_join_names_only_the_member_that_is_down(replicas):
+    r = replicas(3, 1)
     one, two, three = r.nodes
     settled(r.nodes)
     three.kill()
@@ -247,7 +264,7 @@ def test_a_node_without_replication_turns_it_off_for_all(replicas):
     shows(one, fallback=0)
 
 
-def test_drain_names_the_member_that_is_down(replicas):
+def test_a_stopped_member_gives_way_to_a_drain(replicas):
     """At four values a second, node0 becomes an owner before it has received its copies."""
     r = replicas(3, 2, "-migration-bytes-per-second", "16KiB")
     one, two, three = r.nodes
@@ -257,6 +274,19 @@ def test_drain_names_the_member_that_is_down(replicas):
         for key, value in r.values.items():
             c.put(key, value)
     two.stop()
+    assert b"node2 has left the cluster\n" in cli_of(three).ok("cluster", "drain", timeout=120)
+    assert three.wait() == 0
+    r.check(one)
+
+
+def test_drain_names_the_member_that_is_down(replicas):
+    """That member has the only copies of its keys."""
+    r = replicas(3, 1)
+    one, two, three = r.nodes
+    settled(r.nodes)
+    two.kill()
+    wait_for(lambda: all(" down " in members(n)["node1"] for n in (one, three)), 60, "the verdict")
+    r.write(one, count=60)
     with draining(three) as process:
         assert (
             b"Waiting for node1, which is down: start it, check the network, or 'cluster forget'\n"
@@ -268,7 +298,6 @@ def test_drain_names_the_member_that_is_down(replicas):
             60,
             "the reason",
         )
-        wait_for(lambda: one.sees(active=2), 60, "the node to leave the ring")
         assert cli_of(one).ok("cluster", "forget", "node1") == b"OK\n"
         assert (
             process.stdout.read().endswith(b"node2 has left the cluster\n")

@@ -25,8 +25,8 @@ def restart_during_a_crash(node, rest, gone):
     assert node.stop() == 0
     for other in gone:
         other.kill()
-    wait_for_verdicts(rest, gone)
-    node.start()
+    node.start()  # the majority needs its vote
+    wait_for_verdicts([*rest, node], gone)
     hidden = {key: wanted[key] for key, value in read(node, own).items() if value is None}
     assert 0 < len(hidden) < len(own)
     return hidden

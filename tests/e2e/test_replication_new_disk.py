@@ -1,5 +1,6 @@
-"""A member returns with an empty disk."""
+"""Members return with empty or damaged disks, or do not return."""
 
+import pathlib
 import shutil
 
 import pytest
@@ -51,13 +52,68 @@ def test_the_last_writer_loses_its_disk(nodes, rejoin, found):
     for node in nodes:
         node.args += ["-rejoin", rejoin]
         node.start(wait_ready=False)
-    # It had the only vote.
-    wait_for(lambda: all("cannot reach a majority" in n.log() for n in away), 60, "the refusal")
-    assert not any(node.ready() for node in nodes)
-    assert cli_of(away[0])("cluster", "recover").returncode == 0
+    # The others have no majority without it, but it is back at its address.
     all_joined(nodes)
+    assert any("the cluster starts again" in node.log() for node in away)
     assert read(writer) == {found}
     stop_all(nodes)
+
+
+@pytest.mark.parametrize("unique", [False, True])
+def test_nodes_that_have_moved_need_unique_ids(nodes, unique):
+    *lost, survivor = nodes
+    form(nodes)
+    write(survivor, b"old")
+    for node in lost:
+        node.kill()
+    for node in lost:
+        shutil.rmtree(node.directory)
+        node.args += ["-advertise-addr", f"localhost:{node.grpc_port}"]
+        node.args += ["-node-id-unique"] if unique else []
+        node.start(wait_ready=False)
+    if not unique:
+        wait_for(lambda: "-node-id-unique" in survivor.readiness()[1].get("reason", ""), 90, "why")
+        assert cli_of(survivor)("cluster", "recover").returncode == 0
+    all_joined(nodes)
+    assert read(survivor) == {None if unique else b"old"}
+
+
+def test_recover_says_what_it_drops_and_can_keep_it(nodes):
+    *away, last = nodes
+    form(nodes)
+    write(last, b"kept")
+    for node in nodes:
+        assert node.stop() == 0
+    for node in away:
+        node.args += ["-join-timeout", "1s"]
+        node.start(wait_ready=False)
+    wait_for(lambda: all("cannot reach a majority" in n.log() for n in away), 60, "the refusal")
+    cli = cli_of(away[0])
+    assert "has no --dry-run" in cli.fails("cluster", "leave", "--dry-run")
+    removed, dropping = cli.ok("cluster", "recover", "--dry-run").decode().split(";")
+    assert [node.node_id in removed for node in nodes] == [False, False, True]
+    assert [node.node_id in dropping for node in nodes] == [True, True, False]
+    assert not away[0].ready()
+    assert cli("cluster", "recover", "--keep-values").returncode == 0
+    all_joined(away)
+    assert read(away[1]) == {b"kept"}
+
+
+def test_a_damaged_vote_file_is_noticed(nodes):
+    first, second, third = nodes
+    form(nodes)
+    write(first, b"kept")
+    stop_all(nodes)
+    files = list(pathlib.Path(first.directory).glob("coordinator/vote-*"))
+    newer = max(files, key=lambda file: int.from_bytes(file.read_bytes()[8:16], "little"))
+    with newer.open("r+b") as file:
+        file.write(b"junk")
+    for node in (first, second):
+        node.start(wait_ready=False)
+    wait_for(lambda: "needs every voter" in first.readiness()[1].get("reason", ""), 90, "why")
+    third.start(wait_ready=False)
+    all_joined(nodes)
+    assert read(first) == {b"kept"}
 
 
 def test_a_member_warns_until_it_has_seeds(nodes):

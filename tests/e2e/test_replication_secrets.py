@@ -100,7 +100,7 @@ def test_a_changed_secret_stops_the_rollout_until_it_is_undone(secrets, before, 
         secrets.start(node, before)
     secrets.wait_until_ready(a, b, c, path="/ready/restart")
     secrets.write(a, "first")
-    for node in (c, b):  # each gives up its vote as it stops
+    for node in (c, b):  # the node that stays keeps a majority
         secrets.restart(node, after)
         secrets.wait_until_held(node, cause)
     assert secrets.read(a) == {(200, "first")}

@@ -1,9 +1,9 @@
-"""A cluster is upgraded by a stop and start of all its nodes, which keeps every value."""
+"""An upgrade keeps every value: from 0.8.0 node by node, and from earlier by a full stop."""
 
 import pytest
-from cluster import all_joined, free_ports, start_together, stop_all
+from cluster import LONG_LEASE, all_joined, free_ports, start_together, stop_all
 from harness import wait_for
-from history import Replica, build_last_release, close_all, replicas
+from history import Replica, build_release, close_all, replicas
 from netns import in_namespace, run
 from released_cluster import BEFORE, MISSED, RECORDED, archives, make_nodes
 from released_data import boot_id, unpack
@@ -58,7 +58,7 @@ def test_an_empty_node_that_starts_first_costs_no_values(tmp_path, has_seeds):
     nodes = [*old, empty]
     try:
         for node in old:
-            node.program = build_last_release()
+            node.program = build_release("0.7")
         wanted = write(form(old)[0], values("old"))
         if has_seeds:
             empty.start(wait_ready=False)
@@ -76,6 +76,30 @@ def test_an_empty_node_that_starts_first_costs_no_values(tmp_path, has_seeds):
         start_together(old)
         all_joined(nodes)
         for node in nodes:
+            assert read(node, wanted) == wanted
+    finally:
+        close_all(nodes)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("factor", [1, 2])
+def test_a_rolling_upgrade_and_rollback(tmp_path, factor):
+    nodes = replicas(tmp_path, 3, "-replication-factor", str(factor), "-workers", "1", *LONG_LEASE)
+    old = build_release("0.8")
+    try:
+        for node in nodes:
+            node.program = old
+        wanted = write(form(nodes)[0], values("first"))
+        for step, program in enumerate([None] * 3 + [old] * 3):
+            node, other = nodes[step % 3], nodes[(step + 1) % 3]
+            assert node.stop() == 0
+            assert read(other, wanted) == wanted
+            changed = dict(list(values(f"step {step}").items())[step::6])
+            wanted |= write(other, changed)
+            node.program = program
+            node.start()
+            all_joined(nodes)
             assert read(node, wanted) == wanted
     finally:
         close_all(nodes)

@@ -25,7 +25,8 @@ struct oc_movers {
 };
 
 struct oc_lookup {
-    void (*fn)(void *arg, const struct oc_host_addr *addrs, size_t addr_count, size_t failed);
+    void (*fn)(void *arg, const struct oc_host_addr *addrs, size_t addr_count, size_t failed,
+               size_t first_failed);
     void *arg;
     size_t count;
     char names[][256];
@@ -394,21 +395,23 @@ void oc_movers_free(struct oc_movers *m) {
 static void resolved(struct sim_host *at, const struct sim_event *e) {
     struct oc_lookup *l = (struct oc_lookup *)(void *)e->bytes;
     struct oc_host_addr addrs[OC_LOOKUP_ADDRS_MAX];
-    size_t count = 0, failed = 0;
+    size_t count = 0, failed = 0, first_failed = 0;
 
     (void)at; /* its user knows */
     if (l->fn == NULL) {
         return; /* cancelled */
     }
     for (size_t i = 0; i < l->count; i++) {
-        failed += sim_world.resolve(l->names[i], addrs, OC_LOOKUP_ADDRS_MAX, &count) ? 0 : 1;
+        if (!sim_world.resolve(l->names[i], addrs, OC_LOOKUP_ADDRS_MAX, &count) && failed++ == 0) {
+            first_failed = i;
+        }
     }
-    l->fn(l->arg, addrs, count, failed);
+    l->fn(l->arg, addrs, count, failed, first_failed);
 }
 
 int oc_lookup_start(struct oc_loop *loop, const char *const *texts, size_t count,
                     void (*fn)(void *arg, const struct oc_host_addr *addrs, size_t addr_count,
-                               size_t failed),
+                               size_t failed, size_t first_failed),
                     void *arg, struct oc_lookup **ret) {
     struct oc_lookup *l = zeros(1, sizeof *l + count * sizeof l->names[0]);
     struct oc_rng *r = &sim_world.rng;

@@ -81,11 +81,13 @@ bool oc_replica_fetch(struct oc_replica_io *io, struct oc_span key, struct oc_fe
     struct oc_plan plan;
     uint64_t stamp;
 
-    if (l->factor == 1 || r->closed || !is_lacking(io, key, oc_fnv1a32(key), &stamp)) {
+    if ((l->factor == 1 && l->all_up) || r->closed ||
+        !is_lacking(io, key, oc_fnv1a32(key), &stamp)) {
         return false;
     }
     oc_layout_plan(l, oc_fnv1a32(key), &plan);
-    uint32_t lenders = plan.owners & plan.up & ~oc_plan_bit(&plan, l->self);
+    /* A stand-in may have been handed values that the primary lacks. */
+    uint32_t lenders = (plan.owners | ~plan.future) & plan.up & ~oc_plan_bit(&plan, l->self);
     bool wanted = lenders != 0 && oc_plan_bit(&plan, l->self) != 0 &&
                   atomic_load(&r->fetch_bytes) < FETCH_BYTES_MAX;
     struct fetch *f = wanted ? malloc(sizeof *f + key.len) : NULL;

@@ -298,6 +298,21 @@ static uint32_t old_owners(const struct oc_layout *l, const struct oc_plan *p) {
     return bits;
 }
 
+/* Until an owner has all the values, the member that would stand in stays a party: it may have the
+ * only copies. It does not serve, so the members before it are not added. */
+static void add_standby(struct walk *w, struct oc_plan *p) {
+    uint32_t member;
+
+    for (uint32_t i = 0; (member = walk_at(w, i)) != OC_NO_MEMBER; i++) {
+        const struct oc_layout_member *m = &w->l->members[member];
+
+        if (m->up && m->role != OC_ROLE_JOINING && (COMPLETE & 1u << m->presence) != 0) {
+            p->standby = oc_plan_bit(p, member) == 0 ? add_party(w->l, p, member) : 0;
+            return;
+        }
+    }
+}
+
 static void choose_primary(struct walk *w, struct oc_plan *p) {
     const struct oc_layout *l = w->l;
     /* At factor 1 the stand-in has the newer values until the owner has caught up. */
@@ -322,6 +337,9 @@ static void choose_primary(struct walk *w, struct oc_plan *p) {
     if (p->primary != OC_NO_MEMBER && l->members[p->primary].presence == OC_PRESENCE_STOPPING &&
         first_of(l, p, p->owners | future, (usable | running) & ~STATE(STOPPING)) == OC_NO_MEMBER) {
         (void)add_stand_in(w, p, running); /* the successor is a party now; it needs no name */
+    }
+    if (l->factor > 1 && first_of(l, p, p->owners, COMPLETE) == OC_NO_MEMBER) {
+        add_standby(w, p);
     }
 }
 
@@ -360,7 +378,7 @@ void oc_layout_plan(const struct oc_layout *l, uint32_t hash, struct oc_plan *re
     w.slots_left = l->tokens->count;
     w.count = 0;
     ret->hash = hash;
-    ret->count = ret->up = 0;
+    ret->count = ret->up = ret->standby = 0;
     ret->write_after_ns = ret->doubt_seq = 0;
     ret->owners = ret->future = add_owners(&w, ret, l->factor, OC_ROLE_JOINING);
     if (l->steady && ret->count > 0) {

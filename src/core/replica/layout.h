@@ -74,11 +74,12 @@ struct oc_layout_member {
     enum oc_presence_state presence;
     bool up; /* it takes part in reads and writes; else it is *out*, or down */
     bool voter;
-    bool evicts;      /* as in enum oc_hello_flags; false for this node */
-    bool replaces;    /* as in struct oc_row */
-    bool covered;     /* it is restarting, and its stand-ins have all its values */
-    bool witness;     /* it was up throughout our absences, and has told us its hints */
-    uint64_t session; /* changes when it comes in or restarts: connect anew */
+    bool evicts;        /* as in enum oc_hello_flags; false for this node */
+    bool replaces;      /* as in struct oc_row */
+    bool covered;       /* it is restarting, and its stand-ins have all its values */
+    bool awaits_copies; /* it catches up, and hints alone may not bring it all values */
+    bool witness;       /* it was up throughout our absences, and has told us its hints */
+    uint64_t session;   /* changes when it comes in or restarts: connect anew */
     /* Of a member that is down: */
     uint64_t lease_ends_ns; /* the read lease that we gave it */
     uint64_t doubt_seq;     /* it may have hints for our entries up to this sequence number */
@@ -114,6 +115,7 @@ struct oc_layout {
     bool changing; /* a join, a drain or another factor is pending */
     bool fallback; /* a node without replication is in the ring: route by the ring alone */
     bool all_up;
+    bool standbys;    /* every member that is up is known to write to them */
     bool starting;    /* it may have gone back in time, so it must take and show no progress yet */
     bool same_owners; /* every key has the owners and future owners of the layout before */
     bool doubts;      /* some member has a doubt_seq */
@@ -138,6 +140,7 @@ struct oc_plan {
     uint32_t parties[OC_PARTIES_MAX];
     uint32_t owners, future; /* bits over `parties`: owners now, and after the pending changes */
     uint32_t up;             /* bits over `parties` */
+    uint32_t standby;        /* the bit of a party that only keeps values for the owners, or 0 */
     uint32_t primary;        /* the member that serves reads and coordinates, or OC_NO_MEMBER */
     uint64_t write_after_ns; /* until then a party that is down may still serve reads */
     uint64_t doubt_seq;      /* our entries up to this sequence number may be stale */

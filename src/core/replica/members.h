@@ -17,7 +17,6 @@ void oc_members_tick(struct oc_members *m, struct oc_replica_io *io);
 void oc_members_check(const struct oc_members *m);
 
 enum oc_members_event_type {
-    OC_MEMBERS_MISSED_WRITES,    /* a member has told us a hint */
     OC_MEMBERS_HINTS_OVERFLOWED, /* `member` has dropped its hints for us, at `stamp` */
     OC_MEMBERS_RIVAL_COMMITTED,  /* reads in progress must start over */
     OC_MEMBERS_STORED,           /* `member` has shown `progress` in an item */

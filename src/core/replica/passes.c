@@ -88,14 +88,18 @@ static bool needs_copy(const struct oc_layout *l, const struct oc_plan *plan, ui
     if (!m->up || plan->parties[party] == l->self) {
         return false;
     }
+    if (m->awaits_copies || m->presence == OC_PRESENCE_FILLING) {
+        return true;
+    }
     if ((plan->owners & bit) != 0) {
-        return m->presence == OC_PRESENCE_FILLING;
+        return false;
     }
     if ((plan->future & bit) != 0) {
         return true;
     }
-    return plan->primary == l->self && l->members[l->self].presence == OC_PRESENCE_STOPPING &&
-           m->presence != OC_PRESENCE_STOPPING;
+    /* Not only the primary hands over: it may have finished while this node still meant to stay. */
+    return l->self != OC_NO_MEMBER && l->members[l->self].presence == OC_PRESENCE_STOPPING &&
+           m->presence != OC_PRESENCE_STOPPING && bit != plan->standby;
 }
 
 /* Entries that were read lately go in the first phase. An entry can change sides between the two,

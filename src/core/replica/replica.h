@@ -136,15 +136,17 @@ struct oc_replica_config {
     uint64_t lease_ms;             /* 0: 3 s at factor 1, else 1 s */
     uint64_t heartbeat_timeout_ms; /* a member that is down for longer does not vote */
     uint64_t remove_after_ms;      /* ... is removed; 0: ten minutes */
-    uint64_t replace_after_ms;     /* ... if a new node waits for it; 0: the heartbeat timeout */
+    uint64_t replace_after_ms;     /* ... gives way to an earlier join; 0: the heartbeat timeout */
     uint64_t repair_interval_ms;   /* between comparisons of digests; 0: never */
     uint64_t bytes_per_second;     /* of background copies; 0: no limit */
     uint64_t hint_bytes;           /* memory for hints */
     bool keep_doubted;             /* serve entries that a member that is down may have outdated */
+    bool unique_id;                /* every earlier process with this id has ended */
     /* What the node found at its start: */
     struct oc_span journal, vote;
     uint64_t newest_stamp;
     uint64_t wall_limit; /* as a stamp: no earlier run wrote at a later wall-clock time */
+    bool vote_damaged;   /* a later vote than `vote` may have been saved */
     bool empty;          /* the store has no entries */
     bool lost_writes;    /* the store may have lost acknowledged writes */
 };
@@ -179,8 +181,9 @@ struct oc_contact {
 void oc_replica_set_contacts(struct oc_replica *r, const struct oc_contact *contacts, size_t count);
 enum oc_seeds {
     OC_SEEDS_MISSING,
-    OC_SEEDS_FOUND, /* each is among the contacts */
-    OC_SEEDS_NONE,  /* this node has none */
+    OC_SEEDS_FOUND,   /* each has answered at some time */
+    OC_SEEDS_NONE,    /* this node has none */
+    OC_SEEDS_RUNNING, /* each is among the contacts now, so none is a node that has gone */
 };
 /* It matters until there is a table. */
 void oc_replica_set_seeds(struct oc_replica *r, enum oc_seeds seeds);
@@ -193,8 +196,11 @@ void oc_replica_move(struct oc_replica *r, struct oc_span addr, struct oc_span t
  * OC_E_UNAVAILABLE if this node does not serve. */
 int oc_replica_forget(struct oc_replica *r, struct oc_span id);
 /* Makes this node serve without a majority, and removes the members that it does not reach.
+ * With `keep_values`, no node drops the values that those may have overwritten.
  * OC_E_PRECONDITION unless it refuses requests for that reason, or has no table; OC_E_EXHAUSTED. */
-int oc_replica_recover(struct oc_replica *r);
+int oc_replica_recover(struct oc_replica *r, bool keep_values);
+/* What that would remove and drop, in words. Empty if it would fail. */
+void oc_replica_explain_recovery(struct oc_replica *r, char ret[OC_REPLICA_REASON_MAX]);
 /* The operator knows that this member, which is down, has taken no write that this node missed. So
  * the values that were hidden for it are served again, and outlast its removal. OC_E_NOT_FOUND;
  * OC_E_PRECONDITION if it is up or has announced such writes; OC_E_UNAVAILABLE: try again. */
@@ -212,7 +218,7 @@ void oc_replica_expect_eviction(struct oc_replica *r);
 struct oc_replica_status {
     bool ready;       /* it has the leases and the hints of all members that are up */
     bool stopped;     /* stopped or drained, and all members that are up know it */
-    bool refilling;   /* it still lacks copies, and the other members do not have enough of them */
+    bool refilling;   /* it lacks copies that members which are up can send */
     bool aside;       /* it is passed over because it held up writes */
     bool withdrawn;   /* it refuses requests, and must show that as JOINING in the gossip ring */
     bool saved;       /* the journal has the held ranges, and so any reset */

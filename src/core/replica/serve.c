@@ -340,11 +340,8 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
         answer(ask, OC_ANSWER_LATER);
     } else if (news && (item->op == OC_ITEM_HINTED || (have && outdates) || fences)) {
         ask->ticket = oc_storing_begin(r, l->generation);
-        if (item->op == OC_ITEM_HINTED) {
-            report(r, OC_MEMBERS_MISSED_WRITES, item);
-            if (may_have_lost_later(r, item, have ? &own : NULL)) {
-                ask->item.kind = OC_COPY_DELETED; /* which refuses the value */
-            }
+        if (item->op == OC_ITEM_HINTED && may_have_lost_later(r, item, have ? &own : NULL)) {
+            ask->item.kind = OC_COPY_DELETED; /* which refuses the value */
         }
         store(ask, item->kind == OC_COPY_DELETED ? OC_COPY_DELETED : OC_COPY_MISSING, since, 0,
               marker_stored);

@@ -72,6 +72,7 @@ static const struct wire_field row_fields[] = {
     NUMBER(oc_row, added, OC_STAMP_MAX),
     NUMBER(oc_row, seated, OC_STAMP_MAX),
     NUMBER(oc_row, copied_in, OC_STAMP_MAX),
+    NUMBER(oc_row, drain_epoch, OC_STAMP_MAX),
 };
 static const struct wire_field table_fields[] = {
     NUMBER(oc_table_head, cluster, UINT64_MAX),
@@ -84,6 +85,8 @@ static const struct wire_field table_fields[] = {
     NUMBER(oc_table_head, lost_epoch, OC_STAMP_MAX),
     NUMBER(oc_table_head, changes, OC_STAMP_MAX),
     NUMBER(oc_table_head, moves, OC_STAMP_MAX),
+    NUMBER(oc_table_head, thin_epoch, OC_STAMP_MAX),
+    NUMBER(oc_table_head, kept_epoch, OC_STAMP_MAX),
 };
 static const struct wire_field hello_fields[] = {
     NUMBER(oc_hello, from, UINT64_MAX),

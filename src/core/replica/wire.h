@@ -107,19 +107,21 @@ struct oc_row {
     uint64_t replaces; /* FILLING, after a member of its zone was removed */
     /* These are not wished for: */
     uint64_t up;
-    uint64_t outs;       /* how often it was put out */
-    uint64_t in_epoch;   /* when it last came in */
-    uint64_t out_epoch;  /* when it was last put out; 0: never */
-    uint64_t added;      /* the epoch in which it became a member */
-    uint64_t seated;     /* the epoch in which its tokens last changed */
-    uint64_t incomplete; /* only in the node's own row in a journal of 0.7.0 or earlier */
+    uint64_t outs;        /* how often it was put out */
+    uint64_t in_epoch;    /* when it last came in */
+    uint64_t out_epoch;   /* when it was last put out; 0: never */
+    uint64_t added;       /* the epoch in which it became a member */
+    uint64_t seated;      /* the epoch in which its tokens last changed */
+    uint64_t drain_epoch; /* when it began to drain; 0: unknown */
+    uint64_t incomplete;  /* only in the node's own row in a journal of 0.7.0 or earlier */
 };
 
-/* The member table without its rows, which follow as field OC_ROWS_FIELD. */
+/* The member table without its rows, which follow as field OC_ROWS_FIELD. A node of 0.8.0 passes
+ * it on without `drain_epoch`, `thin_epoch` and `kept_epoch`, so safety must not need those. */
 #define OC_ROWS_FIELD 15u
 struct oc_table_head {
     uint64_t cluster;
-    uint64_t term, term_epoch; /* the clock and the epoch at the last `recover`; 0: none */
+    uint64_t term, term_epoch; /* the clock and the epoch at the last recovery; 0: none */
     uint64_t epoch;            /* 0: this node has no agreed table yet */
     uint64_t view;             /* a hash of the whole table */
     uint64_t factor;
@@ -127,6 +129,8 @@ struct oc_table_head {
     uint64_t lost_epoch;  /* a member that was up before this epoch has gone with its hints */
     uint64_t changes;     /* counts the tables that changed any key's owners or future owners */
     uint64_t moves;       /* ... and those of them that could take a key from a remaining owner */
+    uint64_t thin_epoch;  /* the last in which an owner may have lacked copies */
+    uint64_t kept_epoch;  /* that of a recovery which keeps values that may be stale; or 0 */
 };
 
 #define OC_HELLO_PROTOCOL 2u
@@ -175,6 +179,9 @@ enum oc_hello_flags {
     OC_HELLO_NEEDS_TOKENS = 8192, /* it could not read a table that left out some tokens */
     OC_HELLO_DUPLICATE = 16384,   /* refused: another process answers with the receiver's id */
     OC_HELLO_BOUND = 32768, /* it has accepted a table, and grants no lease until one is chosen */
+    OC_HELLO_STANDBYS = 65536, /* its writes reach a key's standby; not those of 0.8.0 */
+    /* Its table has its id with another data directory, whose process has provably ended. */
+    OC_HELLO_SUCCESSOR = 131072,
 };
 
 /* A journal record holds one of: the state; `settled`; one hint; a finished purge, as a hint for
@@ -195,7 +202,7 @@ struct oc_journal_record {
     uint64_t self, birth;  /* of the node that wrote it */
     uint64_t reset_at, distrust_seq, absent_seq, lost_stamp, unordered, incomplete;
     uint64_t purged_stamp; /* as in struct oc_replica; later purges have their own records */
-    /* The vote file has `self`, `birth`, `table` and these: */
+    /* The vote file has `self`, `birth`, `table`, `incomplete` (it may lack a vote) and these: */
     uint64_t promised, accepted;
     struct oc_span accepted_table;
     /* Up to 0.7.0 the state had a factor and rows in place of `table`. An update replaced the rows

@@ -112,6 +112,10 @@ bool oc_swim_knows(const struct oc_swim *s, const struct oc_swim_addr *addr) {
     return swim_member_at(s, addr) != NULL;
 }
 
+bool oc_swim_is_live_at(const struct oc_swim *s, const struct oc_swim_addr *addr) {
+    return is_live(swim_member_at(s, addr));
+}
+
 bool oc_swim_found_most(const struct oc_swim *s) {
     uint32_t expected = 1, found = 1; /* ourselves */
 

@@ -249,6 +249,7 @@ bool oc_swim_joined(const struct oc_swim *s); /* a push/pull with somebody else 
 bool oc_swim_found_most(const struct oc_swim *s);
 /* Whether a member, live or not, has this address. */
 bool oc_swim_knows(const struct oc_swim *s, const struct oc_swim_addr *addr);
+bool oc_swim_is_live_at(const struct oc_swim *s, const struct oc_swim_addr *addr);
 enum oc_swim_twin {
     OC_SWIM_TWIN_NONE,
     OC_SWIM_TWIN_ASKED, /* peers have our name at another address, which has yet to answer */

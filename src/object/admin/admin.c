@@ -227,16 +227,33 @@ static void keep_values_message(struct oc_call *call, struct oc_span message) {
 
 /* ---- Recover ---- */
 
+static int read_recover_request(struct oc_span message, bool *ret_keep_values) {
+    struct oc_pb_reader r = oc_pb_reader(message);
+    struct oc_pb_field field;
+    int rc;
+
+    while ((rc = oc_pb_next(&r, &field)) > 0) {
+        if (field.number == 1 && (rc = oc_pb_as_bool(&field, ret_keep_values)) != 0) {
+            break;
+        }
+    }
+    return rc;
+}
+
 static void recover_message(struct oc_call *call, struct oc_span message) {
     const struct oc_svc *s = oc_svc_worker_of(call)->svc;
     struct oc_replica *replica = oc_svc_replica(s);
     const char *why = "";
+    bool keep_values = false;
 
-    (void)message; /* has no fields */
+    if (read_recover_request(message, &keep_values) != 0) {
+        oc_svc_malformed(oc_svc_worker_of(call), call);
+        return;
+    }
     if (!may(call)) {
         return;
     }
-    int code = replica != NULL ? oc_replica_recover(replica) : OC_E_UNAVAILABLE;
+    int code = replica != NULL ? oc_replica_recover(replica, keep_values) : OC_E_UNAVAILABLE;
 
     if (s->replication == NULL) {
         code = OC_E_PRECONDITION;

@@ -194,6 +194,7 @@ int oc_report_take(struct oc_svc *s, struct oc_report *ret) {
     if (replica != NULL) {
         ret->layout = oc_replica_layout_ref(replica);
         oc_replica_status(replica, &ret->status);
+        oc_replica_explain_recovery(replica, ret->recovery);
     }
     ret->mode = mode_of(s, ret->layout);
     ret->unavailable_ppm = oc_svc_refuses(s, ret->refusal) ? (uint32_t)to_ppm(RING_SIZE) : 0;
@@ -219,7 +220,7 @@ void oc_report_done(struct oc_report *report) {
 /* ---- ocache.v1.Replication: both messages have their texts first, then their numbers ---- */
 
 enum { MEMBER_TEXTS = 3, MEMBER_NUMBERS = 9, REPORT_NUMBERS = 10 };
-enum { MEMBERS_FIELD = 12, OWNERLESS_FIELD = 13, REFUSAL_FIELD = 14 };
+enum { MEMBERS_FIELD = 12, OWNERLESS_FIELD = 13, REFUSAL_FIELD = 14, RECOVERY_FIELD = 15 };
 
 /* Texts come from other nodes, and a parser refuses a whole message for one that is not UTF-8. */
 static struct oc_span as_string(struct oc_span text) {
@@ -264,7 +265,9 @@ void *oc_report_encode(const struct oc_report *report, size_t *ret_len) {
         report->status.bytes_pushed,
     };
     struct oc_span refusal = oc_span_str(report->refusal);
-    size_t size = report->node_id.len + refusal.len + (3 + REPORT_NUMBERS) * NUMBER_BYTES;
+    struct oc_span recovery = as_string(oc_span_str(report->recovery));
+    size_t size =
+        report->node_id.len + refusal.len + recovery.len + (4 + REPORT_NUMBERS) * NUMBER_BYTES;
 
     for (uint32_t i = 0; i < report->count; i++) {
         size += NUMBER_BYTES + put_member(NULL, &report->members[i]);
@@ -288,6 +291,7 @@ void *oc_report_encode(const struct oc_report *report, size_t *ret_len) {
         oc_pb_put_uint64(&w, OWNERLESS_FIELD, measure_ownerless(report->layout));
     }
     oc_pb_put_bytes_opt(&w, REFUSAL_FIELD, refusal);
+    oc_pb_put_bytes_opt(&w, RECOVERY_FIELD, recovery);
     *ret_len = (size_t)(w.p - bytes);
     return bytes;
 }

@@ -35,8 +35,9 @@ struct oc_report {
     uint64_t copy_done, copy_total;                 /* entries; 0 without a copy pass */
     struct oc_report_member *members;               /* by id */
     uint32_t count;
-    struct oc_layout *layout;            /* keeps the seats */
-    char refusal[OC_REPLICA_REASON_MAX]; /* empty unless this node refuses requests */
+    struct oc_layout *layout;             /* keeps the seats */
+    char refusal[OC_REPLICA_REASON_MAX];  /* empty unless this node refuses requests */
+    char recovery[OC_REPLICA_REASON_MAX]; /* empty unless it can be recovered */
 };
 
 enum oc_report_mode oc_report_mode(const struct oc_svc *s);

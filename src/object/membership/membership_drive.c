@@ -80,7 +80,8 @@ int oc_membership_come_up(struct oc_membership *m) {
 
 /* ---- the seeds ---- */
 
-static void seeds_found(void *arg, const struct oc_host_addr *addrs, size_t count, size_t failed) {
+static void seeds_found(void *arg, const struct oc_host_addr *addrs, size_t count, size_t failed,
+                        size_t first_failed) {
     struct oc_membership *m = (struct oc_membership *)arg;
     struct oc_swim_addr list[OC_LOOKUP_ADDRS_MAX];
     struct oc_now now = oc_membership_now(m);
@@ -105,8 +106,8 @@ static void seeds_found(void *arg, const struct oc_host_addr *addrs, size_t coun
         others = others || !oc_swim_addr_same(&list[i], &m->own);
     }
     m->others_expected = others;
-    m->seeds_resolved = failed == 0;
-    m->sought_count = count;
+    m->unresolved = failed > 0 ? m->seeds[first_failed] : NULL;
+    m->sought_count = m->resolved_count = count;
     memcpy(m->sought, list, count * sizeof list[0]);
     oc_join_seeds_found(m);
     oc_join_check_seeds(m);
@@ -402,8 +403,7 @@ static void show(struct oc_membership *m) {
     m->stats.life = m->life.stats;
     m->stats.live = oc_swim_live(m->swim);
     m->stats.has_seeds = m->seed_count > 0;
-    m->stats.found_seeds = oc_join_found_seeds(m);
-    oc_join_explain_wait(m);
+    oc_join_review_seeds(m);
     m->forgot_all = m->forgot_all && !ring_has_others(m);
     m->stats.isolated = !m->forgot_all &&
                         (oc_swim_unheard(m->swim, oc_membership_now(m)) ||

@@ -76,7 +76,7 @@ struct oc_join {
     bool was_active;
     struct oc_swim_addr foreign; /* the last to answer from another cluster; len 0: none */
     uint64_t home;               /* as swim has it */
-    uint64_t twin_warning_ns, foreign_warning_ns; /* when the next may be given */
+    uint64_t twin_warning_ns, foreign_warning_ns, seed_warning_ns; /* when the next may be given */
     bool is_copy; /* of the directory of a member that was running */
     /* Seeds that have answered; the oldest give way. A seed's address need not be a member's. */
     struct oc_swim_addr answered[OC_MEMBERSHIP_SEEDS_MAX];
@@ -96,8 +96,10 @@ struct oc_membership {
     char *text; /* copies of the options, behind which the seeds lie one by one */
     const char *seeds[OC_MEMBERSHIP_SEEDS_MAX];
     size_t seed_count;
-    /* From the last lookup: whether all names resolved, and the addresses still to be found. */
-    bool seeds_resolved;
+    /* From the last lookup: a seed without an address or NULL, and the addresses. Of those, the
+     * first `sought_count` are still to be found. */
+    const char *unresolved;
+    size_t resolved_count;
     struct oc_swim_addr sought[OC_LOOKUP_ADDRS_MAX];
     size_t sought_count;
     bool sought_own_family; /* some address was of the family of `own` */
@@ -199,10 +201,9 @@ void oc_join_check_seeds(struct oc_membership *m);
 void oc_join_seeds_found(struct oc_membership *m);
 /* A push/pull with `to` has ended with the result of oc_swim_push_pull_reply. */
 void oc_join_answered(struct oc_membership *m, const struct oc_swim_addr *to, int result);
-/* Whether no seed is left that could belong to a cluster that this node has not met. */
-bool oc_join_found_seeds(struct oc_membership *m);
-/* Sets stats.awaited. Call it after oc_join_found_seeds. */
-void oc_join_explain_wait(struct oc_membership *m);
+/* Sets stats.found_seeds, stats.seeds_run and stats.awaited. The seeds are found once none is left
+ * that could belong to a cluster that this node has not met. */
+void oc_join_review_seeds(struct oc_membership *m);
 /* Gives gossip the id of this node's cluster, so that it refuses other clusters. */
 void oc_join_follow_home(struct oc_membership *m);
 /* Once a second. */

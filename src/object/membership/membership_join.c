@@ -171,33 +171,60 @@ static bool is_sought_family(const struct oc_membership *m, const struct oc_swim
     return addr->len == m->own.len || !m->sought_own_family;
 }
 
-bool oc_join_found_seeds(struct oc_membership *m) {
+static bool do_seeds_run(const struct oc_membership *m) {
+    for (size_t i = 0; i < m->resolved_count; i++) {
+        if (is_sought_family(m, &m->sought[i]) && !oc_swim_is_live_at(m->swim, &m->sought[i])) {
+            return false;
+        }
+    }
+    return true;
+}
+
+/* Whether the seeds keep this node from founding a cluster, and why. */
+static bool awaits_seeds(struct oc_membership *m, char *ret_why, size_t size) {
+    char addr[OC_SWIM_ADDR_TEXT_MAX];
+
     for (; m->sought_count > 0; m->sought_count--) {
         const struct oc_swim_addr *last = &m->sought[m->sought_count - 1];
 
         if (is_sought_family(m, last) && !oc_swim_knows(m->swim, last) &&
             !has_answered(&m->join, last)) {
-            return false;
+            break;
         }
     }
-    return m->seed_count == 0 ||
-           (m->seeds_resolved && (m->join.listed || !m->cfg.options.seeds_complete));
+    if (m->seed_count == 0) {
+        return false;
+    }
+    if (m->unresolved != NULL) {
+        (void)snprintf(ret_why, size, "waiting for the seed %.110s: it does not resolve",
+                       m->unresolved);
+    } else if (m->sought_count > 0) {
+        (void)oc_swim_addr_format(addr, &m->sought[m->sought_count - 1]);
+        (void)snprintf(ret_why, size, "waiting for the seed %s: it does not answer", addr);
+    } else if (m->resolved_count == 0) {
+        (void)snprintf(ret_why, size, "waiting for the name server to resolve -seeds");
+    } else if (m->cfg.options.seeds_complete && !m->join.listed) {
+        (void)snprintf(ret_why, size, "waiting for -seeds to resolve to this node's address");
+    } else {
+        return false;
+    }
+    return true;
 }
 
-void oc_join_explain_wait(struct oc_membership *m) {
-    const struct oc_join *j = &m->join;
+void oc_join_review_seeds(struct oc_membership *m) {
+    struct oc_join *j = &m->join;
     bool founds = atomic_load(&m->held) && j->home == 0;
+    char *why = m->stats.awaited;
     char addr[OC_SWIM_ADDR_TEXT_MAX];
 
-    m->stats.awaited[0] = 0;
+    m->stats.found_seeds = !awaits_seeds(m, why, sizeof m->stats.awaited);
+    m->stats.seeds_run = founds && m->stats.found_seeds && do_seeds_run(m);
     if (j->foreign.len > 0 && (j->state == OC_JOIN_WAITING || founds)) {
         (void)oc_swim_addr_format(addr, &j->foreign);
-        (void)snprintf(m->stats.awaited, sizeof m->stats.awaited,
+        (void)snprintf(why, sizeof m->stats.awaited,
                        "waiting for %s: it belongs to another cluster; correct -seeds", addr);
-    } else if (founds && m->sought_count > 0) {
-        (void)oc_swim_addr_format(addr, &m->sought[m->sought_count - 1]);
-        (void)snprintf(m->stats.awaited, sizeof m->stats.awaited,
-                       "waiting for the seed %s: it does not answer", addr);
+    } else if (!founds || m->stats.found_seeds) {
+        why[0] = 0;
     }
 }
 
@@ -214,9 +241,15 @@ void oc_join_follow_home(struct oc_membership *m) {
 }
 
 void oc_join_tick(struct oc_membership *m) {
+    uint64_t now_ns = oc_membership_now(m).mono_ns;
+
     /* Gossip asks only about once a minute, and a new cluster waits for all its seeds. */
     if (atomic_load(&m->held) && !m->stats.found_seeds) {
         oc_membership_look(m);
+    }
+    if (m->stats.awaited[0] != 0 && m->join.foreign.len == 0 && now_ns >= m->join.seed_warning_ns) {
+        m->join.seed_warning_ns = now_ns + WARNING_NS;
+        oc_membership_event(m, true, m->stats.awaited, OC_SPAN_EMPTY, "");
     }
     if (m->seed_count == 0) {
         oc_join_check_seeds(m);
@@ -252,7 +285,7 @@ static void wait_for_complete_seeds(struct oc_membership *m) {
     const struct oc_swim_addr *missing = find_missing_seed(m);
     const struct oc_seed_facts facts = {
         .listed = j->listed,
-        .found_listed = m->seeds_resolved && missing == NULL,
+        .found_listed = m->resolved_count > 0 && m->unresolved == NULL && missing == NULL,
         .alone = !oc_swim_joined(m->swim) && oc_swim_live(m->swim) <= 1,
         .found_cluster = found_cluster(m),
         .found_active = oc_ring_other_active(&m->ring, m->life.cfg.id, now),

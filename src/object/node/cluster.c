@@ -83,6 +83,7 @@ struct oc_replica_options oc_cluster_replica_options(struct oc_cluster *c) {
                 .bytes_per_second = or_default(cfg->migration_bytes_per_second, 64u << 20),
                 .hint_bytes = or_default(cfg->hint_bytes, 64u << 20),
                 .keep_doubted = cfg->rejoin == OCACHE_REJOIN_KEEP,
+                .unique_id = c->node_id_unique,
             },
         .zone = cfg->zone,
         .event = on_replica_event,

@@ -12,9 +12,9 @@
 struct oc_cluster {
     const struct ocache_node_config *cfg; /* of the node; outlives the cluster */
     struct oc_svc *svc;
-    struct oc_membership *membership; /* NULL: the node stands alone */
-    _Atomic uint64_t discard;         /* values up to this version are never served */
-    bool seeds_complete;              /* from struct ocache_node_extras */
+    struct oc_membership *membership;    /* NULL: the node stands alone */
+    _Atomic uint64_t discard;            /* values up to this version are never served */
+    bool seeds_complete, node_id_unique; /* from struct ocache_node_extras */
 };
 
 /* The membership's view of the node's configuration, with what is left out filled in. */

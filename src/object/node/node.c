@@ -381,6 +381,10 @@ static int take_extras(struct ocache_local_node *n, const struct ocache_node_ext
         offsetof(struct ocache_node_extras, seeds_complete) + sizeof extras->seeds_complete) {
         n->member.seeds_complete = extras->seeds_complete != 0;
     }
+    if (extras->size >=
+        offsetof(struct ocache_node_extras, node_id_unique) + sizeof extras->node_id_unique) {
+        n->member.node_id_unique = extras->node_id_unique != 0;
+    }
     if (extras->allowed_hosts == NULL || extras->allowed_hosts[0] == '\0') {
         return 0;
     }

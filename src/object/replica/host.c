@@ -81,7 +81,7 @@ static struct oc_replica *start(struct oc_replication *rep, struct oc_span addr,
     cfg.empty = stats.keys == 0;
     /* Values from before replication are the only copies, so they are kept. */
     cfg.lost_writes = rc == 0 && oc_objects_lost_writes(s->cfg.objects);
-    rc = rc != 0 && rc != OC_E_NOT_FOUND ? rc : oc_replica_read_vote(rep, &vote);
+    rc = rc != 0 && rc != OC_E_NOT_FOUND ? rc : oc_replica_read_vote(rep, &vote, &cfg.vote_damaged);
     cfg.vote = oc_buf_span(&vote);
     rc = rc != 0 ? rc : oc_replica_new(&cfg, &env, &machine);
     oc_buf_done(&vote);
@@ -179,7 +179,10 @@ static enum oc_seeds seeds_of(struct oc_replication *rep) {
     if (!stats.found_seeds || stats.live > rep->contacts + 1) {
         return OC_SEEDS_MISSING;
     }
-    return stats.has_seeds ? OC_SEEDS_FOUND : OC_SEEDS_NONE;
+    if (!stats.has_seeds) {
+        return OC_SEEDS_NONE;
+    }
+    return stats.seeds_run ? OC_SEEDS_RUNNING : OC_SEEDS_FOUND;
 }
 
 static void publish_status(struct oc_replication *rep, struct oc_replica_io *io) {

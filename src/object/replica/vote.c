@@ -54,7 +54,9 @@ static int sync_file(const struct oc_disk *disk, const char *path) {
     return rc;
 }
 
-int oc_replica_read_vote(struct oc_replication *rep, struct oc_buf *out) {
+int oc_replica_read_vote(struct oc_replication *rep, struct oc_buf *out, bool *ret_damaged) {
+    unsigned whole = 0;
+    unsigned written = 0;
     int rc = 0;
 
     rep->vote_serial = 0;
@@ -65,6 +67,12 @@ int oc_replica_read_vote(struct oc_replication *rep, struct oc_buf *out) {
         rc = oc_replica_read_file(rep->svc->cfg.disk, paths[i], &file);
         struct vote_header h = header_of(oc_buf_span(&file));
 
+        if (file.len > 0) {
+            written++;
+        }
+        if (h.serial != 0) {
+            whole++;
+        }
         if (rc == OC_E_NOT_FOUND) {
             rc = 0;
         } else if (rc == 0 && h.serial > rep->vote_serial) {
@@ -74,6 +82,8 @@ int oc_replica_read_vote(struct oc_replication *rep, struct oc_buf *out) {
         }
         oc_buf_done(&file);
     }
+    /* A torn write was never shown to anybody, but it looks like damage to one that was. */
+    *ret_damaged = whole < oc_max(written, oc_min(rep->vote_serial, OC_ARRAY_LEN(paths)));
     /* The last process may have been killed before its sync, and this one will show the vote. */
     if (rc == 0 && rep->vote_serial != 0) {
         rc = sync_file(rep->svc->cfg.disk, paths[rep->vote_serial % 2]);

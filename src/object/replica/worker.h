@@ -95,7 +95,7 @@ size_t oc_replica_store_bytes(void);
 
 /* ---- vote.c ---- */
 /* Leaves `out` empty if this node has never voted. */
-int oc_replica_read_vote(struct oc_replication *rep, struct oc_buf *out);
+int oc_replica_read_vote(struct oc_replication *rep, struct oc_buf *out, bool *ret_damaged);
 int oc_replica_save_vote(struct oc_replica_io *io, struct oc_span bytes);
 int oc_replica_remove_vote(const struct oc_disk *disk, struct oc_error *err);
 

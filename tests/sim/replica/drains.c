@@ -63,6 +63,19 @@ void drain_as_a_join_ends_with_small_values(void) {
     drain_as_a_join_ends();
 }
 
+/* A power loss takes the end of the drain from the journal, and leaves it in the vote file. */
+void forget_a_drain(void) {
+    struct sim_node *n = &sim.nodes[3];
+    size_t journal_len = n->journal.len;
+
+    OC_CHECK(sim_node_drain(n));
+    await(n, false);
+    n->journal.len = oc_min(n->journal.len, journal_len);
+    n->went_back = true;
+    start(n);
+    settle();
+}
+
 /* Nodes decline most copies. Keys may miss, but no read may go back. */
 void change_a_full_cache(void) {
     sim.declines = 0;

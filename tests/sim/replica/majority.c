@@ -1,5 +1,6 @@
-/* The check that a majority serves. Once the faults have stayed the same for a failover, nodes that
- * have a majority of the votes and reach each other must have put out the rest. */
+/* No needless outage. Once the faults have stayed the same for a failover, nodes that have a
+ * majority of the votes and reach each other must have put out the rest. A cluster in which all
+ * nodes run and reach each other must serve, however many have lost their disks. */
 #include "base/hash.h"
 #include "sim.h"
 
@@ -53,6 +54,7 @@ void sim_note_layout(struct sim_node *n, const struct oc_layout *l) {
     }
     n->table = (struct sim_table){.epoch = l->epoch};
     for (const struct oc_layout_member *m = l->members; m < l->members + l->count; m++) {
+        n->table.members |= 1u << sim_node_of(m->seat)->index;
         n->table.voters |= (uint32_t)m->voter << sim_node_of(m->seat)->index;
         n->table.up |= (uint32_t)m->up << sim_node_of(m->seat)->index;
         if (m->voter && m->up &&
@@ -87,6 +89,19 @@ static const struct sim_table *latest_table(uint32_t nodes) {
         }
     }
     return latest;
+}
+
+static bool is_complete(void) {
+    uint32_t working = 0;
+
+    sim_nodes_each (n) {
+        if (n->disk != NULL && !is_working(n)) {
+            return false;
+        }
+        working |= (uint32_t)is_working(n) << n->index;
+    }
+    return !sim.ids_may_repeat && (latest_table(UINT32_MAX)->members & ~working) == 0 &&
+           all_reach_each_other(working);
 }
 
 static bool has_majority(void) {
@@ -137,9 +152,14 @@ void sim_watch_faults(void) {
 
 void sim_check_failure(const struct sim_node *n, uint64_t started_ns) {
     uint64_t failover_ms = sim.overlap ? OVERLAP_MS : sim_failover_ms();
+    uint64_t sync_ns = 0;
 
+    sim_nodes_each (other) {
+        sync_ns = oc_max(sync_ns, other->sync_delay_ns);
+    }
     sim_watch_faults();
-    if (started_ns < disturbed_ns + failover_ms * SIM_MS || !has_majority()) {
+    if (started_ns < disturbed_ns + failover_ms * SIM_MS + sync_ns ||
+        !(has_majority() || is_complete())) {
         return;
     }
     /* The nodes that are up are a majority. A new table takes their leases away for a moment. */

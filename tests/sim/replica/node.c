@@ -232,7 +232,7 @@ static void gossip(struct sim_node *n) {
         oc_replica_set_seeds(n->replica, OC_SEEDS_NONE);
     } else {
         oc_replica_set_seeds(n->replica,
-                             (n->seeds & ~bits) == 0 ? OC_SEEDS_FOUND : OC_SEEDS_MISSING);
+                             (n->seeds & ~bits) == 0 ? OC_SEEDS_RUNNING : OC_SEEDS_MISSING);
     }
 }
 
@@ -274,6 +274,9 @@ static void on_tick(void *arg) {
         n->ready = true;
         n->admitted_ns = sim_world.now_ns;
     }
+    if (oc_replica_layout(&n->thread) != NULL) {
+        oc_probes_update(&n->probes, n->thread.layout, &status, 0, now_ns(n));
+    }
     n->votes_lost = n->votes_lost && !status.ready;
     if (status.stopped ||
         sim_world.now_ns >= n->exit_ns) { /* also after a restart in the middle of a drain */
@@ -281,6 +284,10 @@ static void on_tick(void *arg) {
         n->state = SIM_CLOSING;
     }
     sim_later(n, sim_host_wait_ns(n->host, OC_REPLICA_TICK_MS), on_tick, n);
+}
+
+bool sim_node_passes_ready(const struct sim_node *n) {
+    return n->probes.ready && n->probes.failures[OC_PROBE_READY] == NULL;
 }
 
 static void open_store(struct sim_node *n) {
@@ -341,6 +348,8 @@ void sim_node_start(struct sim_node *n) {
         .repair_interval_ms = sim.repair_ms,
         .bytes_per_second = sim.bytes_per_second,
         .hint_bytes = sim.hint_bytes,
+        .unique_id = !sim.ids_may_repeat,
+        .vote_damaged = n->vote_damaged,
         .journal = oc_buf_span(&n->journal),
         .vote = oc_buf_span(&n->vote),
         .newest_stamp = oc_objects_newest_stamp(n->store),
@@ -351,6 +360,8 @@ void sim_node_start(struct sim_node *n) {
 
     n->state = SIM_RUNNING;
     n->ready = n->draining = n->woken = n->silent = n->checked = false;
+    n->owner = false;
+    n->probes = (struct oc_probes){0};
     n->ticks = 0;
     n->started_ns = sim_world.now_ns;
     n->admitted_ns = n->exit_ns = UINT64_MAX;

@@ -118,6 +118,27 @@ void keep_handed_values(void) {
     sim_world_run(3000);
 }
 
+/* Node 2 has stood in. Then node 1, which comes before it for some keys, takes writes that leave no
+ * hint for it. They are evicted, so no copy replaces the old values when node 2 returns. */
+void serve_before_a_stand_in(void) {
+    begin_overlap();
+    stop(&sim.nodes[4]);
+    stop(&sim.nodes[1]);
+    stop(&sim.nodes[2]);
+    start(&sim.nodes[1]);
+    sim_world_run(6000);
+    sim.idle = true;
+    sim_world_run(1000);
+    for (uint32_t key = 0; key < sim.keys; key++) {
+        sim_note_loss(key, sim_node_evict(&sim.nodes[1], key));
+    }
+    stop(&sim.nodes[1]);
+    start(&sim.nodes[2]);
+    await(&sim.nodes[2], true);
+    sim.idle = false;
+    sim_world_run(4000);
+}
+
 /* Node 3 writes alone, and crashes before node 1 returns. It may be forgotten by then. */
 void return_before_the_last_writer(void) {
     begin_overlap();

@@ -254,6 +254,7 @@ static void on_vote_saved(void *arg) {
     oc_buf_done(written ? &n->vote : &n->next_vote);
     if (written) {
         n->vote = n->next_vote;
+        n->vote_damaged = false;
     }
     oc_replica_vote_saved(n->replica, sim_is_dead(n) ? OC_E_UNAVAILABLE : 0);
 }
@@ -263,7 +264,9 @@ int oc_replica_save_vote(struct oc_replica_io *io, struct oc_span bytes) {
 
     oc_buf_init(&n->next_vote, SIZE_MAX);
     OC_CHECK(oc_buf_append(&n->next_vote, bytes.p, bytes.len) == 0);
-    sim_later(n, sim_below(sim_chance(0.05) ? 100 * SIM_MS : 5 * SIM_MS), on_vote_saved, n);
+    uint64_t ns = n->sync_delay_ns + sim_below(sim_chance(0.05) ? 100 * SIM_MS : 5 * SIM_MS);
+
+    sim_later(n, ns, on_vote_saved, n);
     return 0;
 }
 

@@ -4,7 +4,6 @@
 #include "scenarios.h"
 
 #define FAULTS_MS         30000u
-#define SETTLE_MS         40000u
 #define CHAOS_STEPS       20u /* at least, at the default timers */
 #define DEFAULT_REMOVE_MS 600000u
 
@@ -487,6 +486,7 @@ void use_default_timers(void) {
 static void set_up(uint64_t seed, const struct script *script) {
     static const uint32_t factors[] = {1, 2, 3, 5};
     bool removes = (script->traits & REMOVES) != 0;
+    bool has_room = (script->traits & HAS_ROOM) != 0;
 
     sim_world_init(SIM_NODES_MAX + 1, seed);
     sim_world.step = sim_node_step;
@@ -505,9 +505,11 @@ static void set_up(uint64_t seed, const struct script *script) {
         use_default_timers();
     }
     sim.hint_bytes =
-        (sim.kind != SIM_GRACEFUL || removes) && sim_chance(removes ? 0.4 : 0.2) ? 1500 : 1u << 20;
+        (sim.kind != SIM_GRACEFUL || removes) && sim_chance(removes ? 0.4 : 0.2) && !has_room
+            ? 1500
+            : 1u << 20;
     sim.bytes_per_second = sim_chance(0.5) ? 0 : 2u << 20;
-    sim.evicts = sim_chance(0.3);
+    sim.evicts = sim_chance(0.3) && !has_room;
     sim.expires = sim_chance(0.5);
     sim.purges = sim_chance(0.5) || script->run != NULL;
     sim_nodes_each (n) {

@@ -4,11 +4,14 @@
 
 #include "sim.h"
 
-#define ALWAYS UINT64_MAX
+#define ALWAYS    UINT64_MAX
+#define SETTLE_MS 40000u
 
 enum script_trait {
     /* Members are removed soon, and no digests hide a lack of hints. */
     REMOVES = 1,
+    /* No node evicts or drops its hints, so every handover is complete. */
+    HAS_ROOM = 2,
 };
 
 struct script {
@@ -50,6 +53,7 @@ void begin_overlap(void);
 void drain_while_joining(void);
 void join_while_draining(void);
 void drain_after_drain(void);
+void forget_a_drain(void);
 void change_a_full_cache(void);
 void drain_as_a_join_ends(void);
 void drain_as_a_join_ends_with_small_values(void);
@@ -62,6 +66,7 @@ void operate_at_random(void);
 void overlap_at_random(void);
 void overlap_with_clock_steps(void);
 void stand_in_by_turns(void);
+void serve_before_a_stand_in(void);
 void keep_handed_values(void);
 void return_before_the_last_writer(void);
 void write_between_two_stops(void);
@@ -76,13 +81,30 @@ void miss_the_end_of_a_join(void);
 void take_turns_with_a_slow_clock(void);
 void take_turns_with_a_clock_set_back(void);
 
+/* planned.c */
+void change_at_random(void);
+void replace_nodes_in_turn(void);
+void scale_in_permanently(void);
+void scale_in_and_out(void);
+void crash_again_after_a_replacement(void);
+void return_after_a_join(void);
+void restart_during_a_join(void);
+
 /* sizes.c */
+void crash_during_a_restart(void);
+void return_with_empty_disks(void);
+void return_empty_under_reused_ids(void);
+void lose_the_disks_of_former_voters(void);
+void start_with_a_damaged_vote(void);
+void recover_with_the_values(void);
+void fail_over_on_slow_disks(void);
 void scale_down_to_one(void);
 void replace_every_node_gracefully(void);
 void replace_every_node_after_a_crash(void);
 void recover_on_a_survivor(void);
 void return_late_after_a_full_stop(void);
 void start_without_the_seeds(void);
+void replace_a_founder(void);
 void partition_for_long(void);
 void partition_in_every_shape(void);
 

@@ -4,7 +4,7 @@
 
 #include "../sim_disk.h"
 #include "../sim_world.h"
-#include "core/replica/replica.h"
+#include "core/replica/probes.h"
 #include "object/replica/request.h"
 
 #define SIM_NODES_MAX   8u
@@ -45,7 +45,7 @@ struct sim_link {
 /* Sets of nodes (bits) in a member table. */
 struct sim_table {
     uint64_t epoch;
-    uint32_t up, voters, tie_breaker;
+    uint32_t members, up, voters, tie_breaker;
 };
 
 struct sim_node {
@@ -59,9 +59,11 @@ struct sim_node {
     struct oc_buf next_vote;   /* on its way to the disk */
     struct sim_disk *snapshot; /* an earlier state of the disk, or NULL */
     struct oc_buf snapshot_journal, snapshot_vote;
+    bool vote_damaged;       /* `vote` is not the last one that was saved */
     bool went_back;          /* it has lost power, a disk, or was restored */
     bool votes_lost;         /* with its disk or by a restore, and it has not served since */
     uint64_t store_delay_ns; /* of each copy that it writes */
+    uint64_t sync_delay_ns;  /* of each vote */
     uint64_t reply_delay_ns; /* the most that each of its replies is held up on the way */
     bool evicted;
     bool owner;             /* in its last layout */
@@ -74,6 +76,7 @@ struct sim_node {
     bool ready, draining, woken;
     uint32_t seen_withdrawn; /* nodes (bits), by gossip */
     bool checked; /* the invariants, since the lock that guards their state was last held */
+    struct oc_probes probes;
     struct oc_clock clock;
     struct oc_objects *store;
     struct oc_replica *replica;
@@ -113,6 +116,7 @@ struct sim {
     uint64_t misses_until_ns, errors_until_ns;
     uint64_t layout_changed_ns; /* on any node */
     bool syncs;                 /* nodes start with -sync always */
+    bool ids_may_repeat;        /* nodes start without -node-id-unique */
     bool no_lists;              /* they show only what the primaries have */
     bool busy;                  /* clients send many requests, all for the hot keys */
     bool small_values;          /* none is large enough to be pushed */
@@ -169,6 +173,7 @@ void sim_end_calls(struct sim_node *n);
 
 /* node.c */
 void sim_node_start(struct sim_node *n);
+bool sim_node_passes_ready(const struct sim_node *n); /* the probe /ready */
 void sim_node_kill(struct sim_node *n);
 void sim_node_stop(struct sim_node *n);
 bool sim_node_drain(struct sim_node *n);

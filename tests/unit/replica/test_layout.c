@@ -73,8 +73,13 @@ static void parties_and_primary(void **state) {
         /* Owners that are down or incomplete stay owners. */
         {3, 0, "DRRRR", "", "abc", "abc", "abc", 'b'},
         {2, 0, "FRRRR", "", "ab", "ab", "ab", 'b'},
-        {2, 0, "FCRRR", "", "ab", "ab", "ab", 'b'},
-        {2, 0, "CDRRR", "", "ab", "ab", "ab", 'a'},
+        /* Until one is complete, the next member that is stays a party: the standby. */
+        {2, 0, "FCRRR", "", "abc", "ab", "ab", 'b'},
+        {2, 0, "CDRRR", "", "abc", "ab", "ab", 'a'},
+        {2, 0, "CDDRR", "", "abd", "ab", "ab", 'a'},
+        {2, 0, "DDFRR", "", "abcd", "ab", "ab", 'c'},
+        {2, 0, "JDDRR", "", "bcad", "bc", "ba", 'a'},
+        {2, 0, "FFFFF", "", "ab", "ab", "ab", 'a'},
         /* Stand-ins, and the members before them. */
         {1, 0, "DRRRR", "", "ab", "a", "a", 'b'},
         {1, 0, "DDCRR", "", "abcd", "a", "a", 'd'},

@@ -67,6 +67,7 @@ static void echo_row(struct oc_span in, struct oc_buf *out) {
     NUMBER(added);
     NUMBER(seated);
     NUMBER(copied_in);
+    NUMBER(drain_epoch);
     BYTES(id);
     BYTES(addr);
     BYTES(zone);
@@ -129,6 +130,8 @@ static void echo_table(struct oc_span in, struct oc_buf *out) {
     NUMBER(lost_epoch);
     NUMBER(changes);
     NUMBER(moves);
+    NUMBER(thin_epoch);
+    NUMBER(kept_epoch);
     put_rows(in, out);
 }
 

@@ -97,6 +97,7 @@ spec:
             - name: POD_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             - {name: OCACHE_SEEDS_COMPLETE, value: "true"}
+            - {name: OCACHE_NODE_ID_UNIQUE, value: "true"}
             {{- range .Values.extraEnv }}
             - {{ toJson . }}
             {{- end }}

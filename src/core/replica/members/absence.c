@@ -30,6 +30,7 @@ struct table_gap {
     uint64_t changes;         /* of ownership, since our table */
     bool forgetful;           /* a power loss may have taken later tables from the journal */
     bool blind;               /* writes may have followed tables that we have not seen */
+    bool keeps;               /* the operator accepts stale values where hints are lost */
     const struct oc_layout *sketch;
     uint64_t newest_seq;
     bool dropped;
@@ -155,7 +156,7 @@ static bool describe_losses(const struct table_gap *g, struct oc_layout *l) {
     for (struct oc_layout_member *member = l->members; member < l->members + l->count; member++) {
         const struct peer *peer = oc_known_find(g->m, member->seat->key);
         const struct oc_row *row = next_row(g, peer);
-        bool lost = has_lost_hints(g, peer) && !g->m->r->cfg.keep_doubted;
+        bool lost = has_lost_hints(g, peer) && !g->keeps;
         bool owes = peer->may_owe || may_have_been_up(g, peer);
 
         if (lost || row == NULL || row->handed) {
@@ -189,8 +190,7 @@ static bool has_unknown_reset(const struct table_gap *g) {
 /* Our table cannot say which ranges are affected once owners have moved, or after a loss among
  * members that it does not show. */
 static bool must_drop_all(const struct table_gap *g) {
-    bool lost =
-        g->out_epoch != 0 && g->t->head.lost_epoch > g->out_epoch && !g->m->r->cfg.keep_doubted;
+    bool lost = g->out_epoch != 0 && g->t->head.lost_epoch > g->out_epoch && !g->keeps;
 
     return g->blind && (g->t->head.moves != g->m->table->head.moves ||
                         (lost && (g->changes > 1 || has_unknown_reset(g))));
@@ -248,6 +248,11 @@ static void note_debtors(const struct table_gap *g) {
     }
 }
 
+/* A loss after the recovery is not among those that the operator has accepted. */
+static bool is_recovered_with_values(const struct oc_members *m, const struct oc_table_head *next) {
+    return next->kept_epoch > m->table->head.epoch && next->lost_epoch <= next->kept_epoch;
+}
+
 bool oc_absence_enter_table(struct oc_members *m, const struct oc_table *t) {
     const struct oc_row *own = &oc_table_find(t, m->r->key)->row;
     struct table_gap g = {
@@ -257,6 +262,7 @@ bool oc_absence_enter_table(struct oc_members *m, const struct oc_table *t) {
         .out_epoch = first_epoch_out(m, own),
         .changes = t->head.changes - m->table->head.changes,
         .forgetful = m->r->cfg.lost_writes && m->admitted_epoch == 0,
+        .keeps = m->r->cfg.keep_doubted || is_recovered_with_values(m, &t->head),
     };
     bool was_out = g.out_epoch != 0 || (oc_has_table(m) && !oc_is_up(m->self));
 

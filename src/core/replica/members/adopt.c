@@ -183,6 +183,7 @@ bool oc_adopt(struct oc_members *m, struct oc_table *t) {
     m->needs_tokens = false;
     m->r->stats.view_changes++;
     oc_known_link_rows(m);
+    oc_vote_enter_table(m);
     review_own_row(m, was_out, kept_running);
     oc_lease_enter_table(m, was_out && oc_is_up(m->self), now_ns);
     oc_hello_greet_all(m);

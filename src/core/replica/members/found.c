@@ -65,6 +65,17 @@ bool oc_found_may(const struct oc_members *m) {
                                m->vote.saved_birth == oc_own_wish(m)->birth);
 }
 
+bool oc_found_still_awaits(const struct oc_members *m, const struct peer *gone, uint64_t now_ns) {
+    if (oc_has_table(m)) {
+        return false;
+    }
+    /* Beside nodes that do not replicate, the ring says who has gone. */
+    if (m->fallback) {
+        return now_ns - gone->left_ring_ns <= m->r->cfg.remove_after_ms * OC_NS_PER_MS;
+    }
+    return m->seeds != OC_SEEDS_RUNNING || gone->may_have_table;
+}
+
 static bool answers_without_table(const struct peer *peer) {
     return peer->link == OC_LINK_WORKS && peer->heard.cluster == 0 && peer->wish.seat != NULL &&
            peer->wish.row.tokens.len > 0;
@@ -112,7 +123,7 @@ static bool is_founder(const struct oc_members *m, const struct peer *peer, bool
     return peer == m->self || (is_in_circle(m, peer, alone) && answers_without_table(peer));
 }
 
-int oc_found_by_force(struct oc_members *m) {
+int oc_found_by_force(struct oc_members *m, enum oc_recovery how) {
     struct oc_table *t = oc_table_new();
     bool alone = founds_alone(m);
     bool any_values = false;
@@ -126,6 +137,7 @@ int oc_found_by_force(struct oc_members *m) {
         .epoch = 1,
         .shape_epoch = 1,
         .factor = OC_FACTOR_MAX,
+        .kept_epoch = how == OC_RECOVER_KEEP_VALUES ? 1 : 0,
     };
     oc_known_each (peer, m) {
         any_values = any_values || (is_founder(m, peer, alone) && brings_values(peer));
@@ -154,7 +166,7 @@ void oc_found_review(struct oc_members *m) {
             return;
         }
     }
-    (void)oc_found_by_force(m); /* the next review tries again */
+    (void)oc_found_by_force(m, OC_RECOVER_DROP_DOUBTED); /* the next review tries again */
 }
 
 bool oc_found_is_unused(const struct oc_members *m) {

@@ -69,7 +69,8 @@ static struct oc_hello make_hello(struct oc_members *m, uint64_t to) {
         .run = wish->run,
         .serial = ++m->serial,
         .clock = oc_max(oc_clock_read(m->r), oc_min(oc_clock_wall(m->r), OC_STAMP_MAX)),
-        .flags = m->hello_flags | (m->needs_tokens ? OC_HELLO_NEEDS_TOKENS : 0) |
+        .flags = m->hello_flags | OC_HELLO_STANDBYS |
+                 (m->needs_tokens ? OC_HELLO_NEEDS_TOKENS : 0) |
                  (m->vote.binds ? OC_HELLO_BOUND : 0),
         .cluster = head->cluster,
         .term = head->term,
@@ -197,10 +198,7 @@ void oc_hello_tick(struct oc_members *m, uint64_t now_ns, uint64_t step_ns) {
             continue;
         }
         watch(m, peer, step_ns);
-        /* Beside nodes that do not replicate, the ring says who has gone. */
-        if (peer->left_ring_ns != 0 &&
-            (oc_has_table(m) || (m->fallback && now_ns - peer->left_ring_ns >
-                                                    m->r->cfg.remove_after_ms * OC_NS_PER_MS))) {
+        if (peer->left_ring_ns != 0 && !oc_found_still_awaits(m, peer, now_ns)) {
             peer->in_ring = false;
         }
         /* A second comparison would take what this run has shown it for lost writes. */
@@ -300,6 +298,9 @@ static void check_unreached(struct oc_members *m, const struct peer *reporter) {
 static bool hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h,
                  struct oc_span bytes, bool is_response) {
     peer->heard_until_ns = m->r->ticked_ns + OC_RECENT_NS;
+    if (h->cluster != 0 || (m->hello_flags & OC_HELLO_MAY_FOUND) != 0) {
+        peer->may_have_table = true;
+    }
     oc_progress_hear(m, peer, h, is_response);
     oc_lease_hear(m, peer, h);
     if (h->run == peer->heard.run && h->serial < peer->heard.serial) {
@@ -322,9 +323,6 @@ static bool hear(struct oc_members *m, struct peer *peer, const struct oc_hello 
         return news;
     }
     oc_vote_hear(m, peer, h);
-    if ((h->flags & OC_HELLO_OWES) != 0 && oc_is_up(peer)) {
-        oc_self_step(m, OC_SELF_MISSED_WRITES);
-    }
     return news;
 }
 

@@ -66,7 +66,9 @@ static int load(struct oc_members *m, const struct oc_replica_config *cfg) {
         m->longest_lease_ms = oc_max(m->longest_lease_ms, member->row.lease_ms);
     }
     oc_progress_start(m);
-    oc_vote_load(m, cfg->vote);
+    if (oc_vote_load(m, cfg->vote, cfg->vote_damaged) != 0) {
+        return OC_E_EXHAUSTED;
+    }
     start_self(m, cfg);
     return 0;
 }
@@ -152,18 +154,12 @@ void oc_members_tick(struct oc_members *m, struct oc_replica_io *io) {
 
 /* ---- events ---- */
 
-static void fall_behind(struct oc_members *m, bool overflowed) {
-    uint64_t seq = oc_own_wish(m)->seq;
-
-    if (overflowed) {
-        oc_members_log(m, true, "dropping all values: another node lost its hints for them",
-                       OC_SPAN_EMPTY);
-        oc_self_invalidate(m);
-        oc_self_note_lost_hints(m);
-    } else {
-        oc_self_step(m, OC_SELF_MISSED_WRITES);
-    }
-    if ((m->layout_due || oc_own_wish(m)->seq != seq) && !m->r->closed) {
+static void take_overflow(struct oc_members *m) {
+    oc_members_log(m, true, "dropping all values: another node lost its hints for them",
+                   OC_SPAN_EMPTY);
+    oc_self_invalidate(m);
+    oc_self_note_lost_hints(m);
+    if (!m->r->closed) {
         oc_self_settle(m, oc_replica_now_ns(m->r));
     }
 }
@@ -183,12 +179,9 @@ void oc_members_step(struct oc_members *m, struct oc_members_event event) {
     struct peer *peer = oc_known_find(m, event.member);
 
     switch (event.type) {
-    case OC_MEMBERS_MISSED_WRITES:
-        fall_behind(m, false);
-        break;
     case OC_MEMBERS_HINTS_OVERFLOWED:
         if (is_new_overflow(peer, event.stamp)) {
-            fall_behind(m, true);
+            take_overflow(m);
         }
         break;
     case OC_MEMBERS_RIVAL_COMMITTED:
@@ -247,7 +240,7 @@ static bool anyone_needs_copies(const struct oc_layout *l) {
                  (l->self != OC_NO_MEMBER && l->members[l->self].presence == OC_PRESENCE_STOPPING);
 
     for (uint32_t i = 0; i < l->count; i++) {
-        needs = needs || l->members[i].role != OC_ROLE_FULL ||
+        needs = needs || l->members[i].role != OC_ROLE_FULL || l->members[i].awaits_copies ||
                 (l->members[i].up && l->members[i].presence == OC_PRESENCE_FILLING);
     }
     return needs && l->count > 1;

@@ -2,15 +2,13 @@
 #include "base/plant.h"
 #include "core/replica/members/private.h"
 
-/* A removal waits this many times longer, a day by default, while it would drop hidden values. */
-#define HIDDEN_PATIENCE 144u
-
 struct table_draft {
     struct oc_members *m;
     struct oc_table *t;
     uint64_t now_ns;
     /* Each includes those before it; see struct oc_table_head. */
     enum { DRAFT_SAME, DRAFT_EDITED, DRAFT_RESHAPED, DRAFT_CHANGED, DRAFT_MOVED } extent;
+    bool voids_handovers; /* a stand-in may have gone with the values that it was handed */
     bool failed;
 };
 
@@ -71,6 +69,7 @@ static void grant_wish(struct table_draft *d, struct oc_member *member, const st
     }
     if (row.role == OC_ROLE_FULL && wish->role == OC_ROLE_DRAINING) {
         row.role = OC_ROLE_DRAINING;
+        row.drain_epoch = d->t->head.epoch;
         extend(d, DRAFT_CHANGED);
     }
     if (row.reset_at != wish->reset_at) {
@@ -118,7 +117,8 @@ static void put_out_unlinked(struct table_draft *d) {
     }
 }
 
-/* A member that steps aside keeps its vote, so that it can restore a majority at once. */
+/* It keeps its vote, so that it can restore a majority at once, unless assign_votes must take it. A
+ * node of 0.8.0 asks to lose it, and waits for that. */
 static void let_stop(struct table_draft *d, struct oc_member *member, const struct oc_row *wish) {
     struct oc_row *row = &member->row;
 
@@ -168,6 +168,10 @@ static void remove_member(struct table_draft *d, struct oc_member *member) {
         note_lost_hints(d, &member->row);
         extend(d, DRAFT_CHANGED);
     }
+    if (member->row.role == OC_ROLE_FULL || member->row.role == OC_ROLE_DRAINING) {
+        d->t->head.thin_epoch = d->t->head.epoch;
+        d->voids_handovers = d->voids_handovers || member->row.copied_in == 0;
+    }
     oc_table_delete(d->t, member);
 }
 
@@ -177,7 +181,7 @@ static struct oc_member *add_member(struct table_draft *d, const struct oc_row *
 
     row.role = OC_ROLE_JOINING;
     row.presence = OC_PRESENCE_STOPPED;
-    row.run = row.voter = row.handed = 0;
+    row.run = row.voter = row.handed = row.copied_in = 0;
     row.up = row.outs = row.in_epoch = row.out_epoch = 0;
     row.added = row.seated = d->t->head.epoch;
     struct oc_member *member = oc_table_set(d->t, &row);
@@ -187,71 +191,40 @@ static struct oc_member *add_member(struct table_draft *d, const struct oc_row *
     return member;
 }
 
-/* A node with a member's id and another directory takes that member's place. */
-static void add_applicants(struct table_draft *d) {
-    oc_known_each (peer, d->m) {
-        const struct oc_row *wish = wish_of(d->m, peer);
-        struct oc_member *former = oc_table_find(d->t, peer->key);
+static bool is_applicant(const struct table_draft *d, const struct peer *peer) {
+    const struct oc_row *wish = wish_of(d->m, peer);
 
-        if (wish == NULL || wish->birth == peer->row->birth || oc_is_up(peer) ||
-            oc_has_stopped(wish) || wish->tokens.len == 0 ||
-            !oc_links_reach_all(d->m, d->t, peer)) {
-            continue;
-        }
-        if (former != NULL) {
-            remove_member(d, former);
-        }
-        (void)add_member(d, wish); /* the draft knows of a failure */
-    }
+    return wish != NULL && wish->birth != peer->row->birth && !oc_is_up(peer) &&
+           !oc_has_stopped(wish) && wish->tokens.len > 0 && oc_links_reach_all(d->m, d->t, peer);
 }
 
-static bool any_up_has(const struct oc_members *m, uint64_t flag) {
-    oc_known_each (peer, m) {
-        if (oc_is_up(peer) && (oc_flags_of(m, peer) & flag) != 0) {
+static bool has_applicant(const struct table_draft *d) {
+    oc_known_each (peer, d->m) {
+        if (is_applicant(d, peer)) {
             return true;
         }
     }
     return false;
 }
 
-uint64_t oc_next_removal_in_ns(const struct oc_members *m, const struct peer *peer) {
-    uint64_t after_ns = m->r->cfg.remove_after_ms * OC_NS_PER_MS;
+/* A node with a member's id and another directory takes that member's place. */
+static void add_applicants(struct table_draft *d) {
+    oc_known_each (peer, d->m) {
+        struct oc_member *former = oc_table_find(d->t, peer->key);
 
-    if (any_up_has(m, OC_HELLO_HIDES)) {
-        after_ns *= HIDDEN_PATIENCE;
-    }
-    return oc_excess(after_ns, peer->down_ns);
-}
-
-static bool is_forgotten(const struct oc_members *m, const struct peer *gone) {
-    oc_known_each (peer, m) {
-        if (peer->link == OC_LINK_WORKS && oc_has_our_table(m, peer) &&
-            oc_keys_have(&peer->forget, gone->key)) {
-            return true;
+        if (!is_applicant(d, peer)) {
+            continue;
         }
-    }
-    return gone->forgotten;
-}
-
-/* A join waits for every member. If no more have gone than are joining, the new nodes replace them.
- */
-static bool is_replaced(const struct oc_members *m, const struct peer *gone) {
-    uint32_t joining = 0;
-    uint32_t absent = 0;
-
-    oc_known_each (peer, m) {
-        if (oc_is_up(peer) && peer->row->role == OC_ROLE_JOINING) {
-            joining++;
-        } else if (oc_is_member(peer) && !oc_is_up(peer)) {
-            absent++;
+        if (former != NULL) {
+            remove_member(d, former);
         }
+        (void)add_member(d, wish_of(d->m, peer)); /* the draft knows of a failure */
     }
-    return absent <= joining && gone->down_ns > m->r->cfg.replace_after_ms * OC_NS_PER_MS &&
-           !gone->ring_active && m->r->ticked_ns >= gone->heard_until_ns;
 }
 
 static void remove_absent(struct table_draft *d) {
     const struct oc_members *m = d->m;
+    bool all_give_way = oc_removal_clears_the_way(m, d->t, has_applicant(d));
 
     for (uint32_t i = d->t->count; i-- > 0;) {
         struct oc_member *member = &d->t->members[i];
@@ -261,8 +234,7 @@ static void remove_absent(struct table_draft *d) {
             continue;
         }
         /* The row of a drained member has stayed only for the sake of its last leases. */
-        if (member->row.role == OC_ROLE_REMOVED || is_forgotten(m, peer) || is_replaced(m, peer) ||
-            oc_next_removal_in_ns(m, peer) == 0) {
+        if (member->row.role == OC_ROLE_REMOVED || all_give_way || oc_removal_is_due(m, peer)) {
             remove_member(d, member);
         }
     }
@@ -308,7 +280,7 @@ static void complete_changes(struct table_draft *d) {
 
 /* A node without replication writes to one owner only, so all other copies become stale. */
 static void follow_fallback(struct table_draft *d) {
-    if (d->t->head.factor > 1 && any_up_has(d->m, OC_HELLO_FALLBACK)) {
+    if (d->t->head.factor > 1 && oc_any_up_has(d->m, OC_HELLO_FALLBACK)) {
         d->t->head.factor = 1;
         extend(d, DRAFT_MOVED);
     }
@@ -371,10 +343,15 @@ static struct oc_table *close_draft(struct table_draft *d) {
         oc_table_free(d->t);
         return NULL;
     }
-    /* Keys get other stand-ins, which a handover has not reached. */
-    if (d->extent >= DRAFT_CHANGED) {
-        oc_table_each (member, d->t) {
-            member->row.copied_in = 0;
+    oc_table_each (member, d->t) {
+        struct oc_row *row = &member->row;
+
+        /* Keys get other stand-ins, which a handover has not reached. */
+        if (d->voids_handovers || d->extent == DRAFT_MOVED) {
+            row->copied_in = 0;
+        }
+        if (row->up && row->role != OC_ROLE_JOINING && row->presence == OC_PRESENCE_FILLING) {
+            head->thin_epoch = head->epoch;
         }
     }
     if (oc_table_next_factor(d->t) != oc_table_next_factor(d->m->table)) {
@@ -415,14 +392,16 @@ struct oc_table *oc_next_table(struct oc_members *m, uint64_t now_ns) {
     return close_draft(&d);
 }
 
-struct oc_table *oc_next_table_by_force(struct oc_members *m) {
+struct oc_table *oc_next_table_by_force(struct oc_members *m, enum oc_recovery how) {
     struct table_draft d = {.m = m};
 
     if (!open_draft(&d)) {
         return NULL;
     }
     d.t->head.term = oc_clock_read(m->r);
-    d.t->head.term_epoch = d.t->head.epoch;
+    /* A node drops all its values unless the term begins after its own table. */
+    d.t->head.term_epoch = how == OC_RECOVER_DROP_ALL ? 1 : d.t->head.epoch;
+    d.t->head.kept_epoch = how == OC_RECOVER_KEEP_VALUES ? d.t->head.epoch : 0;
     for (uint32_t i = d.t->count; i-- > 0;) {
         struct oc_member *member = &d.t->members[i];
         const struct peer *peer = peer_of(&d, member);

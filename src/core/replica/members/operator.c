@@ -87,35 +87,6 @@ int oc_replica_forget(struct oc_replica *r, struct oc_span id) {
     return rc;
 }
 
-int oc_replica_recover(struct oc_replica *r) {
-    struct oc_members *m = r->members;
-    int rc = OC_E_PRECONDITION;
-
-    oc_replica_lock(r);
-    enum oc_trouble trouble =
-        m->standing.refuses && m->stop_by_ns == 0 && !oc_has_stopped(oc_own_wish(m)) && !r->closed
-            ? m->standing.trouble
-            : OC_TROUBLE_NONE;
-
-    if (trouble == OC_TROUBLE_NO_TABLE) {
-        rc = oc_found_by_force(m);
-    } else if (trouble == OC_TROUBLE_NO_MAJORITY) {
-        struct oc_table *t = oc_next_table_by_force(m);
-
-        rc = t != NULL && oc_adopt(m, t) ? 0 : OC_E_EXHAUSTED;
-    }
-    if (rc == 0) {
-        oc_vote_request_save(m);
-        oc_members_log(m, true,
-                       "an operator has made this node serve without a majority; values that only "
-                       "the missing nodes had replaced can return",
-                       OC_SPAN_EMPTY);
-        oc_self_settle(m, oc_replica_now_ns(r));
-    }
-    unlock_and_wake(m);
-    return rc;
-}
-
 static bool has_reported_hints(const struct peer *peer) {
     return (peer->heard.flags & OC_HELLO_OWES) != 0 && !peer->row->handed;
 }
@@ -183,27 +154,23 @@ void oc_replica_expect_eviction(struct oc_replica *r) {
 
 static bool is_refilling(const struct oc_members *m) {
     const struct oc_row *own = oc_own_wish(m);
-    uint32_t complete = 0;
-    bool thin = false;
 
-    if (!oc_is_member(m->self) || m->r->layout == NULL || m->table->head.factor == 1) {
+    if (!oc_is_member(m->self) || m->r->layout == NULL) {
         return false;
-    }
-    oc_known_each (peer, m) {
-        if (oc_is_member(peer) && peer->row->role != OC_ROLE_JOINING) {
-            bool ready = oc_is_up(peer) && peer->row->presence == OC_PRESENCE_READY;
-
-            complete += ready;
-            thin = thin || !ready;
-        }
     }
     /* A join cannot end while a member is down, and that member may be waiting for our readiness.
      */
-    bool unfinished = m->self->row->presence != OC_PRESENCE_READY ||
-                      own->presence != OC_PRESENCE_READY ||
-                      (own->role == OC_ROLE_JOINING && m->r->layout->all_up);
+    return m->self->row->presence != OC_PRESENCE_READY || own->presence != OC_PRESENCE_READY ||
+           (own->role == OC_ROLE_JOINING && m->r->layout->all_up);
+}
 
-    return unfinished && (thin || complete < m->table->head.factor);
+static bool lacks_hints(const struct oc_members *m) {
+    const struct oc_layout *l = m->r->layout;
+
+    if (m->self->row->presence != OC_PRESENCE_CATCHING_UP) {
+        return false;
+    }
+    return !m->has_all_hints || l->self == OC_NO_MEMBER || !l->members[l->self].awaits_copies;
 }
 
 /* The members that stop with us must know that we do, or they would put us out. */
@@ -217,8 +184,8 @@ static bool has_stopped(const struct oc_members *m) {
         (m->standing.refuses && m->standing.trouble == OC_TROUBLE_NO_MAJORITY)) {
         return true;
     }
-    /* A majority of the next voters must know the table in which we have no vote. */
-    return !row->up && !row->voter && !m->layout_due && oc_self_table_is_known(m) &&
+    /* The members that stay are a majority only in the table that has this node out. */
+    return !row->up && (m->has_left || m->drained) && !m->layout_due && oc_self_table_is_known(m) &&
            (!oc_is_member(m->self) || oc_has_stopped(row));
 }
 
@@ -237,8 +204,7 @@ void oc_replica_status(struct oc_replica *r, struct oc_replica_status *ret) {
     ret->saved = oc_has_table(m) && !m->layout_due && !m->journal_broken;
     ret->pending_writes = r->pending.count;
     ret->copying = r->layout != NULL && m->copied_generation != r->layout->generation;
-    ret->ready = m->fallback ||
-                 (oc_replica_is_fresh(r) && m->self->row->presence != OC_PRESENCE_CATCHING_UP);
+    ret->ready = m->fallback || (oc_replica_is_fresh(r) && !lacks_hints(m));
     /* A node that takes no more calls hears of no new table, which a write may need. */
     ret->stopped = atomic_load(&r->coordinating) == 0 && has_stopped(m);
     ret->cluster = oc_is_member(m->self) && !oc_found_is_unused(m) ? m->table->head.cluster : 0;
@@ -255,7 +221,7 @@ struct oc_member_status oc_replica_member_status(struct oc_replica *r, uint64_t 
     if (peer != NULL) {
         status.hints = peer->hint_count;
         status.flags = oc_has_our_table(m, peer) ? oc_flags_of(m, peer) : 0;
-        status.removal_in_ms = oc_next_removal_in_ns(m, peer) / OC_NS_PER_MS;
+        status.removal_in_ms = oc_removal_in_ns(m, peer) / OC_NS_PER_MS;
         status.suspect = peer->failed || peer->silent_ns >= oc_lease_ns(m) / 4;
         status.owes = has_reported_hints(peer);
     }

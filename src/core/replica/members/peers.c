@@ -140,6 +140,15 @@ bool oc_voter_is_reached(const void *arg, const struct oc_member *voter) {
     return peer->row == &voter->row && oc_is_reached(arg, peer);
 }
 
+bool oc_any_up_has(const struct oc_members *m, uint64_t flag) {
+    oc_known_each (peer, m) {
+        if (oc_is_up(peer) && (oc_flags_of(m, peer) & flag) != 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
 bool oc_known_has_unknown(const struct oc_members *m) {
     oc_known_each (peer, m) {
         /* A backup may be older than all the nodes that can tell that it is one. */

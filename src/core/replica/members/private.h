@@ -29,6 +29,7 @@ struct peer {
     struct oc_member wish;     /* without a seat: its row is as it wishes. This node has one. */
     bool in_ring, ring_active; /* as JOINING or ACTIVE; as ACTIVE */
     uint64_t left_ring_ns;     /* not 0: it only counts as in the ring */
+    bool may_have_table;       /* it has one, or has heard that this node is ready to found one */
     bool was_legacy;           /* and has answered no hello since */
     bool legacy;               /* it does not replicate */
     bool forgotten;            /* an operator has told this node to have it removed */
@@ -97,7 +98,9 @@ struct oc_vote {
     uint64_t saving_birth, saved_birth;
     uint64_t save_ns; /* when the running save began, or when a failed one is tried again */
     enum { OC_SAVE_IDLE, OC_SAVE_RUNS } save;
+    uint64_t last_save_took_ns;
     bool save_failed;
+    bool damaged; /* it may lack a vote of an earlier run */
 
     /* As the leader: */
     enum { OC_LEAD_IDLE, OC_LEAD_PREPARES, OC_LEAD_PROPOSES } phase;
@@ -146,13 +149,15 @@ struct oc_members {
     uint64_t absent_seq;   /* likewise */
     uint64_t lost_stamp;   /* as in struct oc_members_phase */
     bool unordered;        /* no member has kept the clock running through our absence */
-    bool refill_due;       /* entries were dropped, and other owners may have them */
+    bool refill_due;       /* it may lack entries that a member which is out has */
 
     bool unwritable, evicts, fallback;
-    bool drain_due;  /* it begins once this node has joined */
-    bool incomplete; /* FILLING is due or under way */
+    bool drain_due;     /* it begins once this node has joined */
+    bool incomplete;    /* FILLING is due or under way */
+    bool has_all_hints; /* though it may still catch up on copies */
     uint64_t stop_ns, stop_by_ns;
     bool closing;               /* all members that are up stop together, so the table stays */
+    bool has_left;              /* it stops, and has made its last request */
     uint64_t copied_generation; /* the layout for which the copy pass is complete */
     enum { OC_HAND_DUE, OC_HAND_DONE, OC_HAND_FAILED } hand; /* of our hints, at a stop */
     bool has_later_hints;            /* than those, and no successor is sure to have them too */
@@ -247,6 +252,8 @@ bool oc_keys_have(const struct oc_buf *keys, uint64_t key);
 bool oc_cannot_call(const struct oc_members *m, const struct peer *from, const struct peer *to);
 /* For oc_table_has_majority; `arg` is the struct oc_members. */
 bool oc_voter_is_reached(const void *arg, const struct oc_member *voter);
+/* Whether a member that is up announces this flag. */
+bool oc_any_up_has(const struct oc_members *m, uint64_t flag);
 /* Whether some member has neither answered nor failed to yet. */
 bool oc_known_has_unknown(const struct oc_members *m);
 
@@ -292,17 +299,26 @@ void oc_vote_hear(struct oc_members *m, struct peer *peer, const struct oc_hello
 /* The table is replaced, or this node ends. */
 void oc_vote_clear(struct oc_members *m);
 void oc_vote_request_save(struct oc_members *m);
-/* After the journal. */
-void oc_vote_load(struct oc_members *m, struct oc_span file);
+/* After an adoption, once the peers have their rows. */
+void oc_vote_enter_table(struct oc_members *m);
+/* After the journal. `damaged`: a later file may be lost. OC_E_EXHAUSTED. */
+int oc_vote_load(struct oc_members *m, struct oc_span file, bool damaged);
+
+/* ---- recover.c ---- */
+
+/* What becomes of the survivors' values. */
+enum oc_recovery { OC_RECOVER_KEEP_VALUES, OC_RECOVER_DROP_DOUBTED, OC_RECOVER_DROP_ALL };
+
+bool oc_recover_succeeds_a_member(const struct oc_members *m); /* see OC_HELLO_SUCCESSOR */
+/* Starts the cluster again if its majority has provably ended, and that is this node's turn. */
+void oc_recover_review(struct oc_members *m);
 
 /* ---- next.c, links.c ---- */
 
 /* The table that should follow ours. NULL: nothing needs to change, or nothing can yet. */
 struct oc_table *oc_next_table(struct oc_members *m, uint64_t now_ns);
-/* The same without a vote, for `recover`: only this node is up. NULL when out of memory. */
-struct oc_table *oc_next_table_by_force(struct oc_members *m);
-/* The time until a member that stays out is removed. */
-uint64_t oc_next_removal_in_ns(const struct oc_members *m, const struct peer *peer);
+/* The same without a vote: only this node is up. NULL when out of memory. */
+struct oc_table *oc_next_table_by_force(struct oc_members *m, enum oc_recovery how);
 /* Whether calls pass both ways between this node and each member that is up in `t`. */
 bool oc_links_reach_all(const struct oc_members *m, const struct oc_table *t,
                         const struct peer *peer);
@@ -312,16 +328,28 @@ struct oc_member *oc_links_find_victim(const struct oc_members *m, const struct 
 bool oc_links_are_known(struct oc_members *m, const struct oc_table *t, uint64_t now_ns);
 bool oc_wants_in(const struct oc_members *m, const struct peer *peer);
 
+/* ---- removal.c ---- */
+
+/* The time until a member that stays out is removed. */
+uint64_t oc_removal_in_ns(const struct oc_members *m, const struct peer *peer);
+/* Whether this member, which is out, has been forgotten or has had its time. */
+bool oc_removal_is_due(const struct oc_members *m, const struct peer *gone);
+/* Whether all members that are out give way at once, to a join or a drain in the draft `t`. */
+bool oc_removal_clears_the_way(const struct oc_members *m, const struct oc_table *t,
+                               bool join_begins);
+
 /* ---- found.c ---- */
 
 /* Founds a cluster if that is this node's turn. */
 void oc_found_review(struct oc_members *m);
 uint64_t oc_found_circle(const struct oc_members *m);
 bool oc_found_may(const struct oc_members *m); /* see OC_HELLO_MAY_FOUND */
+/* Whether a node that has left the gossip ring still counts as being in it. */
+bool oc_found_still_awaits(const struct oc_members *m, const struct peer *gone, uint64_t now_ns);
 /* A node that keeps this one from founding a cluster, or NULL. */
 const struct peer *oc_found_obstacle(const struct oc_members *m);
 /* Founds one with the nodes that answer. OC_E_EXHAUSTED. */
-int oc_found_by_force(struct oc_members *m);
+int oc_found_by_force(struct oc_members *m, enum oc_recovery how);
 /* Whether this node is a cluster of one that has never stored anything. */
 bool oc_found_is_unused(const struct oc_members *m);
 /* Whether this node joins the cluster with this table, to which it does not belong yet. */
@@ -365,7 +393,7 @@ const char *oc_standing_refusal(const struct oc_members *m); /* as in struct oc_
 /* ---- self.c ---- */
 
 enum oc_presence_event {
-    OC_SELF_MISSED_WRITES, /* a member has hints for this node */
+    OC_SELF_MISSED_WRITES, /* it was out */
     OC_SELF_LOST_RANGES,   /* it owns ranges whose entries it lacks or has invalidated */
     OC_SELF_CAUGHT_UP,     /* it has all hints and copies */
     OC_SELF_HAND_OVER,     /* it is asked to stop */

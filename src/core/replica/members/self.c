@@ -2,7 +2,7 @@
 #include "base/plant.h"
 #include "core/replica/members/private.h"
 
-/* Nodes that are signalled within this time of each other stop together, and keep their votes. */
+/* Nodes that are signalled within this time of each other stop together, and the table stays. */
 #define STOP_TOGETHER_NS (200 * OC_NS_PER_MS)
 
 /* ---- the wish ---- */
@@ -47,6 +47,7 @@ static enum oc_presence_state next_presence(enum oc_presence_state now,
 void oc_self_step(struct oc_members *m, enum oc_presence_event event) {
     struct oc_row *wish = oc_own_wish(m);
 
+    m->has_all_hints = m->has_all_hints && event == OC_SELF_CAUGHT_UP;
     /* A fill that is due is remembered while the node is stopped, too. */
     m->incomplete = event == OC_SELF_LOST_RANGES || (m->incomplete && event != OC_SELF_CAUGHT_UP);
     enum oc_presence_state presence =
@@ -145,11 +146,20 @@ bool oc_self_table_is_known(const struct oc_members *m) {
 static void catch_up(struct oc_members *m, const struct poll *p) {
     uint64_t presence = oc_own_wish(m)->presence;
 
-    if (p->behind || atomic_load(&m->r->recover_from) != 0) {
+    m->has_all_hints = !p->behind && atomic_load(&m->r->recover_from) == 0;
+    if (!m->has_all_hints) {
         return;
     }
-    if (presence == OC_PRESENCE_CATCHING_UP ||
-        (presence == OC_PRESENCE_FILLING && (p->copied || OC_PLANT(REPLICA_EARLY_JOIN)))) {
+    const struct oc_layout *l = m->r->layout;
+    bool needs_copies = presence == OC_PRESENCE_FILLING || l->members[l->self].awaits_copies;
+
+    if ((presence == OC_PRESENCE_CATCHING_UP || presence == OC_PRESENCE_FILLING) &&
+        (!needs_copies || p->copied || OC_PLANT(REPLICA_EARLY_JOIN))) {
+        /* A fill does not wait for members that are out, which may have more values. */
+        if (presence == OC_PRESENCE_FILLING && m->self->row->role != OC_ROLE_JOINING &&
+            l->factor > 1 && !l->all_up) {
+            m->refill_due = true;
+        }
         m->ready_seq = m->r->env.newest_seq(m->r->env.ctx);
         oc_self_step(m, OC_SELF_CAUGHT_UP);
     }
@@ -163,14 +173,25 @@ static void step_aside_or_resume(struct oc_members *m, const struct poll *p) {
     }
 }
 
+static bool are_other_owners_ready(const struct oc_members *m) {
+    oc_known_each (peer, m) {
+        if (peer != m->self && oc_is_member(peer) && peer->row->role != OC_ROLE_JOINING &&
+            (!oc_is_up(peer) || peer->row->presence != OC_PRESENCE_READY)) {
+            return false;
+        }
+    }
+    return true;
+}
+
 static bool has_handed_over(const struct oc_members *m, const struct poll *p) {
     const struct oc_row *row = m->self->row;
     bool copied = row->presence == OC_PRESENCE_STOPPING && !m->layout_due &&
                   m->copied_generation == m->r->layout->generation;
-    /* At factor 1, a node that is filling may already have the only copy of what it received. */
+    /* A node that is filling may have the only copies. Then it first finishes, and hands over. */
     bool spare =
         row->presence == OC_PRESENCE_FILLING &&
-        (m->table->head.factor > 1 || (row->role == OC_ROLE_JOINING && p->known && !p->copied));
+        (m->table->head.factor > 1 ? are_other_owners_ready(m)
+                                   : row->role == OC_ROLE_JOINING && p->known && !p->copied);
 
     return oc_self_is_as_wished(m) && (copied || spare) && m->hand != OC_HAND_DUE && !p->owed;
 }
@@ -180,12 +201,12 @@ static void leave_table(struct oc_members *m, bool handed_over) {
     bool has_no_hints =
         m->r->stats.hints == 0 || (handed_over && m->hand == OC_HAND_DONE && !m->has_later_hints);
     bool has_copied = handed_over && m->r->refused_generation != m->copied_generation &&
-                      m->self->row->presence == OC_PRESENCE_STOPPING;
+                      m->self->row->presence == OC_PRESENCE_STOPPING && !m->r->layout->hides;
 
     oc_self_step(m, OC_SELF_STOP);
     wish->copied_in = has_copied ? m->r->layout->epoch : 0;
     wish->handed = has_no_hints && oc_self_is_admitted(m) && oc_progress_is_compared(m);
-    wish->voter = false;
+    m->has_left = true;
     oc_self_wish(m);
 }
 
@@ -195,7 +216,7 @@ static void stop(struct oc_members *m, const struct poll *p, uint64_t now_ns) {
     if (oc_is_up(m->self) && p->takers == 0) {
         m->closing = true;
     }
-    if (m->closing || !oc_own_wish(m)->voter) {
+    if (m->closing || m->has_left) {
         return;
     }
     if (now_ns < m->stop_ns + STOP_TOGETHER_NS && oc_is_up(m->self)) {
@@ -299,6 +320,7 @@ static uint64_t find_flags(const struct oc_members *m, uint64_t now_ns) {
         {OC_HELLO_HIDES, m->r->layout != NULL && m->r->layout->hides},
         {OC_HELLO_FALLBACK, m->fallback || (m->had_fallback && !oc_has_table(m))},
         {OC_HELLO_MAY_FOUND, oc_found_may(m)},
+        {OC_HELLO_SUCCESSOR, oc_recover_succeeds_a_member(m)},
         {OC_HELLO_LONE, oc_has_table(m) && m->table->count == 1},
     };
     uint64_t all = oc_vote_flags(m, now_ns);
@@ -340,6 +362,7 @@ void oc_self_settle(struct oc_members *m, uint64_t now_ns) {
     review(m, now_ns);
     if (oc_has_table(m)) {
         oc_vote_review(m, now_ns);
+        oc_recover_review(m);
     } else {
         oc_found_review(m);
     }

@@ -89,7 +89,10 @@ static const char *cause_of(const struct oc_members *m, const struct peer *peer)
         return "it has not reached the same nodes and all its seeds";
     }
     if (!oc_is_reached(m, peer)) {
-        return "it has lost its data directory";
+        return (peer->heard.flags & OC_HELLO_SUCCESSOR) != 0
+                   ? "it has lost its data directory"
+                   : "it has lost its data directory, and its earlier process may still run "
+                     "elsewhere: see -node-id-unique";
     }
     return "it cannot call this node: check DNS, -advertise-addr and the tokens";
 }
@@ -106,12 +109,18 @@ static const struct peer *explain(struct oc_members *m) {
         cure = "; stop one of them, or give this one an id and a data directory of its own";
     } else if (trouble == OC_TROUBLE_NO_TABLE) {
         peer = oc_found_obstacle(m);
+        /* The nodes that answer may only be waiting for the same seed, which the driver names. */
+        if (peer != NULL && peer->link == OC_LINK_WORKS && m->seeds == OC_SEEDS_MISSING) {
+            peer = NULL;
+        }
         cure = peer == NULL ? "; a new cluster starts once all its -seeds answer" : "";
     } else {
         peer = find_unlinked(m);
     }
     if (m->vote.save_failed) {
         cure = "; it cannot write coordinator/vote-*";
+    } else if (trouble == OC_TROUBLE_NO_MAJORITY && m->vote.damaged) {
+        cure = "; its coordinator/vote-* is damaged, so it needs every voter";
     } else if (trouble == OC_TROUBLE_NO_MAJORITY) {
         cure = "; start the other nodes, and only if they are lost see 'ocachecli cluster recover'";
     }

@@ -33,7 +33,7 @@ static void hold_since(void *arg, const struct oc_plan *plan, struct oc_held_ran
 
     if (OC_PLANT(REPLICA_KEEP_LEFTOVERS)) {
         range->since = 0;
-    } else if (bit == 0) {
+    } else if (bit == 0 || (bit == plan->standby && !h->l->standbys)) {
         range->since = OC_NOT_HELD;
     } else if (range->since == OC_NOT_HELD) {
         h->gained = h->gained || (bit & plan->owners) != 0;
@@ -87,6 +87,41 @@ static bool is_covered(const struct oc_members *m, const struct oc_row *row) {
     return true;
 }
 
+/* A hint brings its value only from a member that still holds the key, and a handover leaves no
+ * hints. So hints are not enough if keys changed hands between others while this member was out. */
+static bool awaits_copies(const struct oc_table *t, const struct oc_row *row) {
+    uint64_t overlaps = 0;
+    bool changed_hands = false;
+
+    if (!row->up || row->presence != OC_PRESENCE_CATCHING_UP || row->out_epoch == 0) {
+        return false;
+    }
+    oc_table_each (member, t) {
+        const struct oc_row *other = &member->row;
+
+        if (other != row && other->role != OC_ROLE_REMOVED && other->out_epoch != 0 &&
+            other->out_epoch <= row->in_epoch && (!other->up || other->in_epoch > row->out_epoch)) {
+            overlaps++;
+            changed_hands = changed_hands || other->up || oc_has_stopped(other);
+        }
+    }
+    return changed_hands && overlaps + 1 >= t->head.factor;
+}
+
+/* A member that is out may still finish its last writes. */
+static bool all_write_to_standbys(const struct oc_members *m) {
+    oc_known_each (peer, m) {
+        if (peer == m->self || peer->row->birth == 0) {
+            continue;
+        }
+        if ((oc_is_up(peer) && peer->heard.run != peer->row->run) ||
+            (peer->heard.run != 0 && (peer->heard.flags & OC_HELLO_STANDBYS) == 0)) {
+            return false;
+        }
+    }
+    return true;
+}
+
 static void describe_member(const struct oc_members *m, const struct oc_member *member,
                             struct oc_layout_member *ret) {
     const struct peer *peer = oc_known_find(m, member->seat->key);
@@ -100,6 +135,7 @@ static void describe_member(const struct oc_members *m, const struct oc_member *
         .voter = row->voter != 0,
         .replaces = row->replaces != 0,
         .covered = is_covered(m, row),
+        .awaits_copies = awaits_copies(m->table, row),
         .session = row->run + row->in_epoch,
         .evicts = (peer->heard.flags & OC_HELLO_EVICTS) != 0,
         .lease_ends_ns = row->up ? 0 : oc_lease_old_until(m, peer),
@@ -143,6 +179,7 @@ static struct oc_layout *build_layout(struct oc_members *m, bool *ret_gained) {
     oc_absence_describe(m, l, h.newest_seq);
     l->generation = atomic_load(&m->r->generation) + 1;
     l->fallback = m->fallback;
+    l->standbys = all_write_to_standbys(m);
     l->starting = m->admitted_epoch == 0 || !oc_progress_is_compared(m);
     l->distrust_seq = m->distrust_seq;
     l->absent_seq = m->absent_seq;

@@ -1,11 +1,15 @@
 /* The choice of the next table: single-decree Paxos among the voters of the table in force
  * (Lamport, "Paxos Made Simple"). Hellos carry the ballots and the votes as state, so a lost one is
  * simply followed by the next. A vote is shown only once it is in the vote file, which is written
- * off the lock. */
+ * off the lock.
+ *
+ * The first ballots of a table need no sync for their promises: a node that restarts counts as
+ * having promised them all. So a failover usually waits for one sync, that of the acceptances. */
 #include "core/replica/members/private.h"
 
-#define SAVE_RETRY_NS OC_NS_PER_S
-#define SAVE_LATE_NS  (5 * OC_NS_PER_S) /* then another node should lead */
+#define SAVE_RETRY_NS  OC_NS_PER_S
+#define SAVE_LATE_NS   (5 * OC_NS_PER_S) /* beyond twice the last save; then others should lead */
+#define IMPLIED_BALLOT (UINT64_C(64) * OC_MEMBERS_MAX) /* the last of those first ballots */
 
 /* ---- the voter ---- */
 
@@ -18,10 +22,26 @@ static bool is_saved(const struct oc_vote *v) {
     return v->saved_version == v->version;
 }
 
-/* A restored directory may have lost a vote for a table that is in force elsewhere. Its successor
- * must come from the other voters, unless all of them say that there is none. */
+/* A table that has this run is later than any in which an earlier run has voted. */
+static bool is_table_of_this_run(const struct oc_members *m) {
+    return m->self->row->run == oc_own_wish(m)->run;
+}
+
+void oc_vote_enter_table(struct oc_members *m) {
+    if (!is_table_of_this_run(m)) {
+        m->vote.promised = oc_max(m->vote.promised, IMPLIED_BALLOT);
+    } else if (m->vote.damaged) {
+        m->vote.damaged = false;
+        oc_vote_request_save(m); /* so that the next start finds a whole file */
+    }
+}
+
+/* A restored directory or a damaged file may lack a vote for a table that is in force elsewhere.
+ * Its successor must come from the other voters, unless all of them say that there is none. */
 static bool may_have_lost_votes(const struct oc_members *m) {
-    if (!m->progress.restored || m->self->row->reset_at == oc_own_wish(m)->reset_at) {
+    bool restored = m->progress.restored && m->self->row->reset_at != oc_own_wish(m)->reset_at;
+
+    if (!restored && !m->vote.damaged) {
         return false;
     }
     oc_table_each (member, m->table) {
@@ -32,12 +52,13 @@ static bool may_have_lost_votes(const struct oc_members *m) {
     return false;
 }
 
-static bool can_vote(const struct oc_members *m, uint64_t now_ns) {
-    const struct oc_vote *v = &m->vote;
-    bool late = v->save == OC_SAVE_RUNS && now_ns > v->save_ns + SAVE_LATE_NS;
-
-    return v->saved_birth == oc_own_wish(m)->birth && !v->save_failed && !late && !m->closing &&
+static bool is_fit_to_vote(const struct oc_members *m) {
+    return m->vote.saved_birth == oc_own_wish(m)->birth && !m->vote.save_failed && !m->closing &&
            !may_have_lost_votes(m);
+}
+
+static bool is_save_late(const struct oc_vote *v, uint64_t now_ns) {
+    return v->save == OC_SAVE_RUNS && now_ns > v->save_ns + 2 * v->last_save_took_ns + SAVE_LATE_NS;
 }
 
 /* Any member may know of a later table, or that this node has gone back in time. */
@@ -47,10 +68,10 @@ static bool may_vote_now(const struct oc_members *m) {
 }
 
 static void promise(struct oc_members *m, uint64_t ballot) {
-    if (ballot > m->vote.promised) {
-        m->vote.promised = ballot;
+    if (ballot > oc_max(m->vote.promised, IMPLIED_BALLOT)) {
         oc_vote_request_save(m);
     }
+    m->vote.promised = oc_max(m->vote.promised, ballot);
 }
 
 /* Takes the table over. */
@@ -62,17 +83,22 @@ static void accept_table(struct oc_members *m, uint64_t ballot, struct oc_table 
     oc_vote_request_save(m);
 }
 
-/* NULL unless the bytes are a successor of our table. */
-static struct oc_table *read_successor(const struct oc_members *m, struct oc_span bytes) {
+/* OC_E_EXHAUSTED; any other error means that the bytes are no successor of our table. */
+static int read_successor(const struct oc_members *m, struct oc_span bytes, struct oc_table **ret) {
     const struct oc_table_head *own = &m->table->head;
     struct oc_table *t = NULL;
+    int rc = oc_table_get(bytes, m->table, &t);
 
-    if (oc_table_get(bytes, m->table, &t) == 0 &&
-        (t->head.cluster != own->cluster || t->head.term != own->term ||
-         t->head.epoch != own->epoch + 1)) {
-        oc_table_free(OC_TAKE(t));
+    if (rc != 0) {
+        return rc;
     }
-    return t;
+    if (t->head.cluster != own->cluster || t->head.term != own->term ||
+        t->head.epoch != own->epoch + 1) {
+        oc_table_free(t);
+        return OC_E_INVALID;
+    }
+    *ret = t;
+    return 0;
 }
 
 static void hear_ballot(struct oc_members *m, const struct oc_hello *h) {
@@ -81,9 +107,9 @@ static void hear_ballot(struct oc_members *m, const struct oc_hello *h) {
     }
     promise(m, h->ballot);
     if (h->ballot == m->vote.promised && h->ballot > m->vote.accepted && h->proposal.len > 0) {
-        struct oc_table *t = read_successor(m, h->proposal);
+        struct oc_table *t = NULL;
 
-        if (t != NULL) {
+        if (read_successor(m, h->proposal, &t) == 0) {
             accept_table(m, h->ballot, t);
         }
     }
@@ -104,9 +130,9 @@ static void hear_vote(struct oc_members *m, struct peer *peer, const struct oc_h
         return;
     }
     if (v->phase == OC_LEAD_PREPARES && h->accepted > v->best_ballot) {
-        struct oc_table *t = read_successor(m, h->accepted_table);
+        struct oc_table *t = NULL;
 
-        if (t == NULL) {
+        if (read_successor(m, h->accepted_table, &t) != 0) {
             return;
         }
         oc_table_free(v->proposal);
@@ -141,8 +167,25 @@ static bool can_be_asked(const void *arg, const struct oc_member *voter) {
            (oc_is_reached(m, peer) && (peer->heard.flags & OC_HELLO_CAN_VOTE) != 0);
 }
 
+static bool has_promised(const void *arg, const struct oc_member *voter) {
+    const struct oc_members *m = arg;
+    const struct peer *peer = oc_known_find(m, voter->seat->key);
+
+    return peer == m->self || peer->promised_ballot == m->vote.ballot;
+}
+
+static bool may_still_accept(const void *arg, const struct oc_member *voter) {
+    return oc_voter_is_reached(arg, voter) && has_promised(arg, voter);
+}
+
+/* Slow disks do not end a ballot, because the next one would wait for the same disks. */
+static bool awaits_syncs(const struct oc_members *m) {
+    return m->vote.phase == OC_LEAD_PROPOSES && is_fit_to_vote(m) &&
+           oc_table_has_majority(m->table, may_still_accept, m);
+}
+
 uint64_t oc_vote_flags(const struct oc_members *m, uint64_t now_ns) {
-    if (!can_vote(m, now_ns)) {
+    if (!is_fit_to_vote(m) || is_save_late(&m->vote, now_ns)) {
         return 0;
     }
     oc_known_each (peer, m) {
@@ -150,7 +193,8 @@ uint64_t oc_vote_flags(const struct oc_members *m, uint64_t now_ns) {
             return 0;
         }
     }
-    if (!m->self->row->voter || !oc_table_has_majority(m->table, can_be_asked, m)) {
+    if (!m->self->row->voter ||
+        !(oc_table_has_majority(m->table, can_be_asked, m) || awaits_syncs(m))) {
         return OC_HELLO_CAN_VOTE;
     }
     return OC_HELLO_CAN_VOTE | OC_HELLO_CAN_LEAD;
@@ -234,13 +278,6 @@ static void prepare(struct oc_members *m, uint64_t now_ns) {
     greet_voters(m);
 }
 
-static bool has_promised(const void *arg, const struct oc_member *voter) {
-    const struct oc_members *m = arg;
-    const struct peer *peer = oc_known_find(m, voter->seat->key);
-
-    return peer == m->self || peer->promised_ballot == m->vote.ballot;
-}
-
 static bool has_accepted(const void *arg, const struct oc_member *voter) {
     const struct oc_members *m = arg;
     const struct peer *peer = oc_known_find(m, voter->seat->key);
@@ -296,7 +333,8 @@ void oc_vote_review(struct oc_members *m, uint64_t now_ns) {
         }
         return;
     }
-    if (v->phase != OC_LEAD_IDLE && (v->greatest_seen > v->ballot || !may_lead)) {
+    if (v->phase != OC_LEAD_IDLE &&
+        (v->greatest_seen > v->ballot || !(may_lead || awaits_syncs(m)))) {
         end_ballot(v);
         v->retry_ns = now_ns + oc_lease_ns(m) / 16;
         greet_voters(m);
@@ -304,7 +342,7 @@ void oc_vote_review(struct oc_members *m, uint64_t now_ns) {
     if (v->phase == OC_LEAD_IDLE && may_lead) {
         prepare(m, now_ns);
     }
-    /* Our own promise must be on disk, or a restart could use the ballot for another table. */
+    /* Our own promise must outlast a restart, which could use the ballot for another table. */
     if (v->phase == OC_LEAD_PREPARES && is_saved(v) &&
         oc_table_has_majority(m->table, has_promised, m)) {
         propose(m, now_ns);
@@ -375,6 +413,7 @@ static int put_file(const struct oc_members *m, struct oc_buf *out) {
                                        .self = m->r->key,
                                        .birth = oc_own_wish(m)->birth,
                                        .table = oc_buf_span(&table),
+                                       .incomplete = v->damaged,
                                        .promised = v->promised,
                                        .accepted = v->accepted,
                                        .accepted_table = oc_buf_span(&accepted),
@@ -429,6 +468,7 @@ void oc_replica_vote_saved(struct oc_replica *r, int code) {
         note_failure(m, now_ns);
     } else {
         v->save_failed = false;
+        v->last_save_took_ns = now_ns - v->save_ns;
         v->saved_version = v->saving_version;
         v->saved_birth = v->saving_birth;
         v->binds = v->binds || (v->saving_view != 0 && v->saving_view == m->table->head.view);
@@ -442,34 +482,63 @@ void oc_replica_vote_saved(struct oc_replica *r, int code) {
     oc_replica_unlock(r);
 }
 
-void oc_vote_load(struct oc_members *m, struct oc_span file) {
+/* OC_E_EXHAUSTED; any other error means that the file is damaged. */
+static int take_record(struct oc_members *m, const struct oc_journal_record *record) {
     struct oc_vote *v = &m->vote;
-    struct oc_journal_record record;
     struct oc_table *t = NULL;
-    struct oc_span bytes;
 
-    if (!oc_journal_next(&file, &bytes, &record) || record.self != m->r->key) {
-        return;
-    }
-    v->saved_birth = record.birth;
-    if (record.birth > oc_own_wish(m)->birth) {
-        oc_own_wish(m)->birth = record.birth;
+    v->saved_birth = record->birth;
+    if (record->birth > oc_own_wish(m)->birth) {
+        oc_own_wish(m)->birth = record->birth;
         oc_known_link_rows(m);
     }
-    if (oc_table_get(record.table, m->table, &t) != 0) {
-        return;
+    if (record->table.len == 0) {
+        return 0;
+    }
+    int rc = oc_table_get(record->table, m->table, &t);
+
+    if (rc != 0) {
+        return rc;
     }
     uint64_t view = t->head.view;
 
-    if (oc_table_is_later(&t->head, &m->table->head)) {
-        (void)oc_adopt(m, t); /* the view tells */
-    } else {
+    if (!oc_table_is_later(&t->head, &m->table->head)) {
         oc_table_free(t);
+    } else if (!oc_adopt(m, t)) {
+        return OC_E_EXHAUSTED;
     }
-    if (view == m->table->head.view) {
-        v->promised = record.promised;
-        v->table = read_successor(m, record.accepted_table);
-        v->accepted = v->table != NULL ? record.accepted : 0;
+    if (view != m->table->head.view) {
+        return 0; /* the journal has a later table, so that choice is over */
+    }
+    v->promised = record->promised;
+    rc = record->accepted != 0 ? read_successor(m, record->accepted_table, &v->table) : 0;
+    if (rc == 0) {
+        v->accepted = record->accepted;
         v->binds = v->accepted != 0;
     }
+    return rc;
+}
+
+int oc_vote_load(struct oc_members *m, struct oc_span file, bool damaged) {
+    struct oc_journal_record record = {0};
+    struct oc_span bytes;
+    int rc = 0;
+
+    if (oc_journal_next(&file, &bytes, &record) && record.self == m->r->key) {
+        rc = take_record(m, &record);
+    } else if (m->self->row->voter) {
+        rc = OC_E_NOT_FOUND;
+    }
+    if (rc == OC_E_EXHAUSTED) {
+        return rc;
+    }
+    m->vote.damaged = oc_has_table(m) && (damaged || rc != 0 || record.incomplete != 0);
+    if (m->vote.damaged) {
+        oc_members_log(m, true,
+                       "coordinator/vote-* is damaged or missing; until this node has rejoined, it "
+                       "votes only if it reaches every voter",
+                       OC_SPAN_EMPTY);
+    }
+    oc_vote_enter_table(m);
+    return 0;
 }
