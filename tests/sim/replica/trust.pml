@@ -27,7 +27,7 @@
 /* The latest table, and its plan for the key: */
 byte up = ALL, catching_up, stopping, handed;
 bit joining = JOIN;
-byte parties = OWNERS_IF(JOIN) | FUTURE, primary = JOIN;
+byte parties = OWNERS_IF(JOIN) | FUTURE, primary = JOIN, standby;
 
 /* Sets of nodes: */
 byte has_value = OWNERS_IF(JOIN) | FUTURE; /* its entry is no marker */
@@ -95,7 +95,10 @@ inline choose_primary() {
     :: HAS(stopping, primary) && (FACTOR > 1 -> (OWNERS | FUTURE) & up & ~stopping : OWNERS & a & ~stopping) == 0 ->
         parties = parties | UP_TO(FIRST(a & ~stopping & ~joining))
     :: else
-    fi
+    fi;
+    standby = 0;
+    WHEN(FACTOR > 1 && (OWNERS & a) == 0, standby = BIT(FIRST(a & ~joining)) & ALL & ~parties);
+    parties = parties | standby
 }
 
 /* Follows each change of the table. `before` has the members that were up. */
@@ -184,7 +187,7 @@ end:
     :: d_step { primary == _pid && FRESH(_pid) && acknowledged <= WRITES ->
         acknowledged++;
         for (n : 0 .. 2) {
-            WHEN(HAS(parties & up, n), store(n, acknowledged, 1));
+            WHEN(HAS(parties & up, n) && !(BUG_SKIP_STANDBY && HAS(standby, n)), store(n, acknowledged, 1));
             for (p : 0 .. 2) {
                 if
                 :: HAS(parties & up, n) && HAS(parties & ~up, p) && (n == _pid || !BUG_ONE_HINT) ->
