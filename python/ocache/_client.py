@@ -256,7 +256,7 @@ class AsyncClient:
         change = arguments.change(native.PUT, key, b"", ttl, content_type, *condition)
         waiter = self._waiter()
         async with files.reading(waiter, file) as source:
-            change.value_len = files.bytes_left(source)
+            change.value_len = await waiter.run(files.bytes_left, source)
             session, deadline = await self._connect(timeout)
             options = native.Options(remaining_ms(deadline) if timeout else 0)
             args = ctypes.byref(change), on_read, ctypes.byref(options)

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import gzip
 import io
 import os
 import secrets
-import stat
 from collections.abc import AsyncIterator
 from typing import Protocol
 
@@ -23,14 +23,28 @@ class Writable(Protocol):
     def write(self, data: bytes, /) -> object: ...
 
 
+def _can_rewind(file: object) -> bool:
+    if isinstance(file, gzip.GzipFile):  # it claims to be seekable even on a pipe
+        return _can_rewind(file.fileobj)
+    seekable = getattr(file, "seekable", None)
+    return bool(seekable()) if seekable else hasattr(file, "seek")
+
+
 def bytes_left(file: Readable) -> int:
-    """0 if unknown. Wrappers such as GzipFile have a descriptor too, but not its length."""
-    raw = file.raw if isinstance(file, io.BufferedReader | io.BufferedRandom) else file
-    if isinstance(file, io.IOBase) and isinstance(raw, io.FileIO):
-        status = os.fstat(raw.fileno())
-        if stat.S_ISREG(status.st_mode):
-            return max(status.st_size - file.tell(), 0)
-    return 0
+    """0 if unknown. It may block: a compressed file is read to its end for this."""
+    seek, tell = getattr(file, "seek", None), getattr(file, "tell", None)
+    if seek is None or tell is None:
+        return 0
+    try:
+        if not _can_rewind(file):
+            return 0
+        start = int(tell())
+        seek(0, os.SEEK_END)
+    except (OSError, ValueError):  # as for the files of /proc
+        return 0
+    end = int(tell())
+    seek(start, os.SEEK_SET)
+    return max(end - start, 0)
 
 
 def write_all(file: Writable, data: bytes) -> None:

@@ -3,6 +3,8 @@
 #include <fcntl.h>
 #include <poll.h>
 #include <stdlib.h>
+#include <sys/ioctl.h>
+#include <sys/mount.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -38,9 +40,13 @@ ptrdiff_t cli_input_read(void *input, void *buf, size_t cap) {
 
 uint64_t cli_input_bytes(int fd) {
     struct stat st;
-    off_t at = fstat(fd, &st) == 0 && S_ISREG(st.st_mode) ? lseek(fd, 0, SEEK_CUR) : -1;
+    off_t at = fstat(fd, &st) == 0 ? lseek(fd, 0, SEEK_CUR) : -1;
+    uint64_t size = at >= 0 && S_ISREG(st.st_mode) ? (uint64_t)st.st_size : 0;
 
-    return at >= 0 && at < st.st_size ? (uint64_t)(st.st_size - at) : 0;
+    if (at >= 0 && S_ISBLK(st.st_mode) && ioctl(fd, BLKGETSIZE64, &size) != 0) {
+        return 0;
+    }
+    return size > (uint64_t)at ? size - (uint64_t)at : 0;
 }
 
 int cli_output_write(void *output, const void *data, size_t len) {

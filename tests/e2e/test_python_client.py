@@ -15,6 +15,7 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 from pathlib import Path
@@ -22,6 +23,7 @@ from pathlib import Path
 import pytest
 from certs import Certificates
 from harness import ROOT, wait_for
+from resp import Conn
 
 PACKAGES = os.path.join(ROOT, "python")
 sys.path.append(PACKAGES)
@@ -227,6 +229,49 @@ def test_files(cache, key, tmp_path):
     assert cache.get(key) == b"packed"
     cache.put_file(key, io.BytesIO())
     assert cache.get_file(key, target) == 0 and target.read_bytes() == b""
+
+
+def test_the_length_of_any_seekable_file_is_sent(connect, new_node):
+    """A full node would refuse so large a value without it."""
+    cache = connect(address(new_node("-max-disk-usage", "8MiB", "-memory", "0")))
+    with tempfile.NamedTemporaryFile() as named, tempfile.SpooledTemporaryFile() as spooled:
+        for file in io.BytesIO(), named, spooled:
+            for i in range(40):
+                cache.put(f"old/{i}", bytes(200_000))
+            file.write(b"skipped" + bytes(3 * MIB))
+            file.seek(7)
+            cache.put_file("k", file)
+            assert cache.get("k") == bytes(3 * MIB)
+            cache.delete("k")
+
+
+def test_an_overwrite_that_waits_for_its_mark_stores_its_value(connect, new_node):
+    """A key's first overwrite waits, also if the value is stored straight from the request."""
+    node = new_node("-listen-resp", "127.0.0.1:0")
+    cache = connect(address(node))
+    with node.client() as grpc, Conn(node.resp_port) as redis:
+        ways = {
+            "plain": cache.put,
+            "typed": lambda key, value: cache.put(key, value, content_type="text/plain"),
+            "grpc": grpc.put,
+            "stream": lambda key, value: grpc.put_stream(key, [value]),
+            "redis": lambda key, value: redis("SET", key, value),
+        }
+        for name, put in ways.items():
+            for size in 10, 17_000, 33_000, 60_000, 200_000:
+                key, value = f"{name}/{size}", os.urandom(size)
+                put(key, b"old")
+                put(key, value)
+                assert cache.get(key) == value
+
+
+def test_a_compressed_pipe_is_read_only_once(cache, key):
+    source, sink = os.pipe()
+    os.write(sink, gzip.compress(bytes(MIB)))
+    os.close(sink)
+    with open(source, "rb") as pipe, gzip.open(pipe) as file:
+        cache.put_file(key, file)
+    assert cache.get(key) == bytes(MIB)
 
 
 def test_a_failing_file_stores_nothing(cache, key):
