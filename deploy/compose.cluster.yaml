@@ -1,6 +1,7 @@
 # Three nodes on one machine and, with `--profile metrics`, a Prometheus that finds them by name. From the top of the tree:
 #   docker compose -f deploy/compose.cluster.yaml up -d
 # Any node answers for every key; the ports of this machine are those of the first: 9000, 9001, then 9010, 9011 and 9020, 9021.
+# Only this machine can connect. OCACHE_PUBLISH=0.0.0.0 opens the ports to the network, without tokens.
 x-node: &node
   build:
     context: ..
@@ -33,19 +34,19 @@ services:
   node1:
     <<: *node
     environment: {<<: *environment, OCACHE_NODE_ID: node1}
-    ports: ["9000:9000", "9001:9001"]
+    ports: ["${OCACHE_PUBLISH:-127.0.0.1}:9000:9000", "${OCACHE_PUBLISH:-127.0.0.1}:9001:9001"]
     volumes: ["data1:/data"]
     networks: {default: {aliases: [ocache-nodes]}}
   node2:
     <<: *node
     environment: {<<: *environment, OCACHE_NODE_ID: node2}
-    ports: ["9010:9000", "9011:9001"]
+    ports: ["${OCACHE_PUBLISH:-127.0.0.1}:9010:9000", "${OCACHE_PUBLISH:-127.0.0.1}:9011:9001"]
     volumes: ["data2:/data"]
     networks: {default: {aliases: [ocache-nodes]}}
   node3:
     <<: *node
     environment: {<<: *environment, OCACHE_NODE_ID: node3}
-    ports: ["9020:9000", "9021:9001"]
+    ports: ["${OCACHE_PUBLISH:-127.0.0.1}:9020:9000", "${OCACHE_PUBLISH:-127.0.0.1}:9021:9001"]
     volumes: ["data3:/data"]
     networks: {default: {aliases: [ocache-nodes]}}
 

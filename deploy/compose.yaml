@@ -1,6 +1,7 @@
 # A node and, with `--profile metrics`, a Prometheus that watches it. From the top of the tree:
 #   docker compose -f deploy/compose.yaml up -d
 # Options are variables of the shell or of an .env file: OCACHE_TTL=3600 docker compose … up -d
+# Only this machine can connect. OCACHE_PUBLISH=0.0.0.0 opens the ports to the network, without tokens.
 services:
   ocache:
     build:
@@ -14,8 +15,8 @@ services:
       OCACHE_ALLOWED_HOSTS: ${OCACHE_ALLOWED_HOSTS:-}
       OCACHE_REQUEST_LOGGING: ${OCACHE_REQUEST_LOGGING:-false}
     ports:
-      - "9000:9000"
-      - "9001:9001"
+      - "${OCACHE_PUBLISH:-127.0.0.1}:9000:9000"
+      - "${OCACHE_PUBLISH:-127.0.0.1}:9001:9001"
     volumes:
       - data:/data
     networks: {default: {aliases: [ocache-nodes]}}

@@ -329,7 +329,7 @@ def test_compose_passes_options_that_exist():
         assert variable in usage, variable
         assert value == re.match(r"\$\{%s:-.*\}$" % variable, value).group()
     assert service["volumes"] == ["data:/data"] and "data" in compose["volumes"]
-    assert service["ports"] == ["9000:9000", "9001:9001"]
+    assert service["ports"] == ["${OCACHE_PUBLISH:-127.0.0.1}:%d:%d" % (port, port) for port in (9000, 9001)]
     prometheus = yaml.safe_load(read("deploy", "prometheus", "prometheus.yml"))
     assert prometheus["scrape_configs"][0]["static_configs"][0]["targets"] == ["localhost:9001"]
 
