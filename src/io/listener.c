@@ -21,9 +21,11 @@ struct oc_listener {
     struct oc_poll poll; /* first */
     uint32_t magic;
     int fd;
+    int ipv6_fd;    /* of ::1 beside 127.0.0.1, for `localhost`; or -1 */
     int reserve_fd; /* given up to be able to accept, and refuse, when descriptors run out */
     bool closing;
     bool paused;
+    struct oc_poll ipv6_poll;
     struct oc_loop *loop;
     struct oc_list link; /* in loop->listeners */
     struct oc_timer pause;
@@ -146,6 +148,10 @@ static int listen_on_name(const struct oc_listener_config *cfg, const char *host
     return fd >= 0 ? fd : listen_fail(err, cfg, -fd);
 }
 
+static bool is_localhost(const char *addr) {
+    return strncmp(addr, "localhost:", strlen("localhost:")) == 0;
+}
+
 /* The descriptor, or a negative OC_E_…. */
 static int open_socket(const struct oc_listener_config *cfg, bool any_port, struct oc_error *err) {
     char host[OC_HOST_BYTES];
@@ -157,6 +163,9 @@ static int open_socket(const struct oc_listener_config *cfg, bool any_port, stru
         return rc;
     }
     port = any_port ? 0 : port;
+    if (is_localhost(cfg->addr)) {
+        memcpy(host, "127.0.0.1", sizeof "127.0.0.1");
+    }
     if (host[0] != '\0' && !oc_sockaddr_parse(host, port, &addr)) {
         return listen_on_name(cfg, host, port, err);
     }
@@ -168,6 +177,20 @@ static int share_socket(const struct oc_listener_config *cfg, struct oc_error *e
     int fd = fcntl(cfg->shared_with->fd, F_DUPFD_CLOEXEC, 0);
 
     return fd >= 0 ? fd : listen_fail(err, cfg, errno);
+}
+
+/* Clients resolve `localhost` to either address, and some try only the first. -1 without IPv6, or
+ * if that port is taken. */
+static int open_ipv6_socket(const struct oc_listener_config *cfg, uint16_t port) {
+    union oc_sockaddr addr;
+    int fd = -1;
+
+    if (cfg->shared_with != NULL) {
+        fd = fcntl(cfg->shared_with->ipv6_fd, F_DUPFD_CLOEXEC, 0);
+    } else if (is_localhost(cfg->addr) && oc_sockaddr_parse("::1", port, &addr)) {
+        fd = listen_on(&addr);
+    }
+    return fd >= 0 ? fd : -1;
 }
 
 static int try_socket(const char *addr, const char *flag, bool any_port, struct oc_error *err) {
@@ -280,11 +303,18 @@ static void hand_over(struct oc_listener *l, int fd, const union oc_sockaddr *ad
     }
 }
 
+static void poll_for(struct oc_listener *l, uint32_t events) {
+    oc_loop_poll_change(l->loop, l->fd, events, &l->poll);
+    if (l->ipv6_fd >= 0) {
+        oc_loop_poll_change(l->loop, l->ipv6_fd, events, &l->ipv6_poll);
+    }
+}
+
 /* The socket stays readable while nobody can be accepted: rest, or the loop would spin. */
 static void pause_accepting(struct oc_listener *l, uint64_t ms) {
     if (!l->paused && oc_timer_start(&l->pause, ms, 0) == 0) {
         l->paused = true;
-        oc_loop_poll_change(l->loop, l->fd, 0, &l->poll);
+        poll_for(l, 0);
     }
 }
 
@@ -295,17 +325,17 @@ static void resume_accepting(struct oc_timer *timer) {
     if (l->reserve_fd < 0) {
         l->reserve_fd = open_reserve();
     }
-    oc_loop_poll_change(l->loop, l->fd, EPOLLIN, &l->poll);
+    poll_for(l, EPOLLIN);
 }
 
 /* Out of descriptors: the reserve lets us take the peer in and close it, so that it learns at once.
  * False when nobody was waiting: accept wants its descriptor before it looks. */
-static bool refuse_one(struct oc_listener *l) {
+static bool refuse_one(struct oc_listener *l, int socket_fd) {
     int fd = -1;
 
     if (l->reserve_fd >= 0) {
         (void)close(l->reserve_fd); /* /dev/null */
-        fd = accept4(l->fd, NULL, NULL, SOCK_CLOEXEC);
+        fd = accept4(socket_fd, NULL, NULL, SOCK_CLOEXEC);
         if (fd >= 0) {
             refuse(l, fd);
         }
@@ -317,10 +347,7 @@ static bool refuse_one(struct oc_listener *l) {
     return fd >= 0;
 }
 
-static void listener_event(struct oc_poll *p, uint32_t events) {
-    struct oc_listener *l = OC_CONTAINER(p, struct oc_listener, poll);
-
-    (void)events; /* whatever it is, accept says */
+static void accept_some(struct oc_listener *l, int socket_fd) {
     for (int i = 0; i < ACCEPTS_TURN && !l->closing && !l->paused; i++) {
         if (l->make_room != NULL && is_full(l)) {
             if (i == 0) { /* Otherwise only the next event shows that a connection waits. */
@@ -331,7 +358,7 @@ static void listener_event(struct oc_poll *p, uint32_t events) {
         }
         union oc_sockaddr addr;
         socklen_t len = sizeof addr;
-        int fd = accept4(l->fd, &addr.any, &len, SOCK_NONBLOCK | SOCK_CLOEXEC);
+        int fd = accept4(socket_fd, &addr.any, &len, SOCK_NONBLOCK | SOCK_CLOEXEC);
 
         if (fd >= 0) {
             hand_over(l, fd, &addr);
@@ -342,7 +369,7 @@ static void listener_event(struct oc_poll *p, uint32_t events) {
             return;
         case EMFILE:
         case ENFILE:
-            if (!refuse_one(l)) {
+            if (!refuse_one(l, socket_fd)) {
                 return;
             }
             break;
@@ -354,6 +381,20 @@ static void listener_event(struct oc_poll *p, uint32_t events) {
             break; /* that one connection is gone (accept(2) passes its errors on); take the next */
         }
     }
+}
+
+static void listener_event(struct oc_poll *p, uint32_t events) {
+    struct oc_listener *l = OC_CONTAINER(p, struct oc_listener, poll);
+
+    (void)events; /* whatever it is, accept says */
+    accept_some(l, l->fd);
+}
+
+static void ipv6_event(struct oc_poll *p, uint32_t events) {
+    struct oc_listener *l = OC_CONTAINER(p, struct oc_listener, ipv6_poll);
+
+    (void)events; /* likewise */
+    accept_some(l, l->ipv6_fd);
 }
 
 /* ---- life ---- */
@@ -373,6 +414,9 @@ static int counts_new(struct oc_listener *l, unsigned max_connections) {
 static void listener_free(struct oc_listener *l) {
     if (l->fd >= 0) {
         (void)close(l->fd); /* holds no data */
+    }
+    if (l->ipv6_fd >= 0) {
+        (void)close(l->ipv6_fd); /* likewise */
     }
     if (l->reserve_fd >= 0) {
         (void)close(l->reserve_fd); /* /dev/null */
@@ -398,6 +442,7 @@ int oc_listener_open(struct oc_loop *loop, const struct oc_listener_config *cfg,
     }
     l->magic = LISTENER_MAGIC;
     l->poll.ready = listener_event;
+    l->ipv6_poll.ready = ipv6_event;
     l->loop = loop;
     l->make_room = cfg->make_room;
     l->worker_count = cfg->worker_count;
@@ -405,7 +450,7 @@ int oc_listener_open(struct oc_loop *loop, const struct oc_listener_config *cfg,
     oc_list_init(&l->link);
     oc_list_init(&l->freed.link);
     oc_timer_init(&l->pause, loop, resume_accepting);
-    l->reserve_fd = -1;
+    l->reserve_fd = l->ipv6_fd = -1;
     l->fd = cfg->shared_with != NULL ? share_socket(cfg, err) : open_socket(cfg, false, err);
     if (l->fd < 0) {
         int rc = l->fd;
@@ -414,10 +459,17 @@ int oc_listener_open(struct oc_loop *loop, const struct oc_listener_config *cfg,
         return rc;
     }
     l->port = bound_port(l->fd);
+    l->ipv6_fd = open_ipv6_socket(cfg, l->port);
     l->reserve_fd = open_reserve();
     int rc = counts_new(l, cfg->max_connections);
     if (rc == 0) {
         rc = oc_loop_poll_add(loop, l->fd, EPOLLIN, &l->poll);
+    }
+    if (rc == 0 && l->ipv6_fd >= 0) {
+        rc = oc_loop_poll_add(loop, l->ipv6_fd, EPOLLIN, &l->ipv6_poll);
+        if (rc != 0) {
+            oc_loop_poll_remove(loop, l->fd);
+        }
     }
     if (rc != 0) {
         listener_free(l);
@@ -461,7 +513,11 @@ void oc_listener_close(struct oc_listener *l) {
     oc_timer_done(&l->pause);
     oc_loop_poll_remove(l->loop, l->fd);
     (void)close(l->fd); /* holds no data */
-    l->fd = -1;
+    if (l->ipv6_fd >= 0) {
+        oc_loop_poll_remove(l->loop, l->ipv6_fd);
+        (void)close(l->ipv6_fd); /* likewise */
+    }
+    l->fd = l->ipv6_fd = -1;
     l->freed.fn = free_deferred;
     oc_loop_defer(l->loop, &l->freed); /* an event of this turn may still point here */
 }

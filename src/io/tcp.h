@@ -102,7 +102,9 @@ struct oc_worker_slot {
 };
 
 struct oc_listener_config {
-    const char *addr; /* "host:port", ":9000" = every address, port 0 = any free one */
+    /* "host:port", ":9000" = every address, "localhost" = 127.0.0.1 and ::1, port 0 = any free one
+     */
+    const char *addr;
     const char *flag; /* the option that advice in errors names; NULL: -listen-addr */
     unsigned
         max_connections; /* over all workers; more are closed at once and counted; 0 = no limit */

@@ -32,7 +32,7 @@ def tokens(tmp_path):
 @pytest.mark.parametrize(
     ("args", "host"),
     [
-        ((), "127.0.0.1"),
+        ((), "localhost"),
         (("-listen-addr", "127.0.0.2:9000"), "127.0.0.2"),
         (("-listen-addr", ":9000"), ""),
         (("-auth-token-file", "tokens"), ""),

@@ -38,7 +38,7 @@ static bool authenticates(const struct ocache_node_config *cfg) {
 
 void oc_node_default_addresses(struct ocache_node_config *cfg, char http[OC_NODE_ADDR_BYTES]) {
     if (!given(cfg->listen_addr)) {
-        cfg->listen_addr = cfg->cluster_enabled || authenticates(cfg) ? ":9000" : "127.0.0.1:9000";
+        cfg->listen_addr = cfg->cluster_enabled || authenticates(cfg) ? ":9000" : "localhost:9000";
     }
     if (!given(cfg->listen_http)) {
         const char *colon = strrchr(cfg->listen_addr, ':'); /* without one, the start fails */
