@@ -43,6 +43,13 @@ int oc_hlc_next(struct oc_hlc *h, uint64_t wall_ns, uint64_t *ret) {
     return OC_OK;
 }
 
+uint64_t oc_hlc_left(const struct oc_hlc *h, uint64_t wall_ns) {
+    uint64_t wall = oc_hlc_at(wall_ns);
+    uint64_t from = wall <= h->ceiling ? greater(h->last, wall) : h->last;
+
+    return from < h->ceiling ? h->ceiling - from : 0;
+}
+
 static uint64_t add_saturating(uint64_t a, uint64_t b) {
     uint64_t sum;
 

@@ -46,6 +46,8 @@ void oc_hlc_see(struct oc_hlc *h, uint64_t version);
  * ceiling (CLOCK could not be renewed for a while), versions go on by counting, behind the wall
  * clock. */
 int oc_hlc_next(struct oc_hlc *h, uint64_t wall_ns, uint64_t *ret);
+/* How many versions oc_hlc_next gives at this time, at the least. */
+uint64_t oc_hlc_left(const struct oc_hlc *h, uint64_t wall_ns);
 /* Is it time to make a new ceiling durable? */
 bool oc_hlc_wants_ceiling(const struct oc_hlc *h, uint64_t wall_ns);
 /* The ceiling to write then; not smaller than the present one. */

@@ -1,0 +1,254 @@
+/* Replace marks. They are given up by interval and not at each sync, so that a slow stream of
+ * overwrites also fills the table, and then stops waiting. */
+#include "core/seglog/marks.h"
+
+#include <string.h>
+
+#include "base/check.h"
+#include "base/clock.h"
+#include "base/hash.h"
+#include "base/minmax.h"
+
+#define QUIET_NS    OC_NS_PER_S /* without a replacement, before all marks are given up */
+#define INTERVAL_NS (10 * OC_NS_PER_S)
+/* The mark for expired values reaches past the end of the next interval, which renews it. */
+#define EXPIRY_AHEAD_S 20u
+/* On a disk that takes so long for so many updates in a row, no further key gets its own mark. */
+#define SLOW_NS      (200 * OC_NS_PER_MS)
+#define SLOW_UPDATES 3u
+
+uint32_t oc_mark_key(struct oc_span key) {
+    return oc_crc32c(0, key.p, key.len);
+}
+
+bool oc_mark_set_is_empty(const struct oc_mark_set *set) {
+    return set->from == 0 && set->expired_s == 0 && set->count == 0;
+}
+
+bool oc_mark_set_covers(const struct oc_mark_set *set, uint32_t key, uint64_t version,
+                        uint32_t expires_at_s) {
+    if ((set->from != 0 && version >= set->from) ||
+        (expires_at_s != 0 && expires_at_s <= set->expired_s)) {
+        return true;
+    }
+    for (uint32_t i = 0; i < set->count; i++) {
+        if (set->keys[i] == key) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static void widen(struct oc_range_mark *range, uint64_t from, uint64_t newest) {
+    if (from != 0) {
+        range->from = range->from == 0 ? from : oc_min(range->from, from);
+        range->newest = oc_max(range->newest, newest);
+    }
+}
+
+/* The range takes over the keys whose replaced values are from this version on. */
+static void fold_keys(struct oc_marks *m, uint64_t from) {
+    unsigned kept = 0;
+
+    for (unsigned i = 0; i < m->count; i++) {
+        if (m->keys[i].from >= from) {
+            widen(&m->range, m->keys[i].from, m->keys[i].newest);
+        } else {
+            m->keys[kept++] = m->keys[i];
+        }
+    }
+    m->count = kept;
+}
+
+static bool has_room(const struct oc_marks *m) {
+    return m->count < OC_MARKS_KEYS && m->slow_updates < SLOW_UPDATES;
+}
+
+static void need_key(struct oc_marks *m, const struct oc_replacement *r) {
+    for (struct oc_key_mark *k = m->keys; k < m->keys + m->count; k++) {
+        if (k->key == r->key) {
+            k->from = oc_min(k->from, r->from);
+            k->newest = oc_max(k->newest, r->version);
+            k->used = true;
+            return;
+        }
+    }
+    if (!has_room(m)) {
+        fold_keys(m, OC_MARKS_ALL + 1); /* that costs only values that were unsynced themselves */
+    }
+    if (has_room(m) && !r->coarse && (m->range.from == 0 || r->from < m->range.from)) {
+        m->keys[m->count++] = (struct oc_key_mark){
+            .from = r->from, .newest = r->version, .key = r->key, .used = true};
+        return;
+    }
+    widen(&m->range, r->from, r->version);
+    if (r->from == OC_MARKS_ALL) {
+        fold_keys(m, OC_MARKS_ALL);
+    }
+}
+
+static void extend_expiry(struct oc_marks *m, uint32_t from_s) {
+    uint64_t at_s = oc_min((uint64_t)from_s + EXPIRY_AHEAD_S, UINT32_MAX);
+
+    m->expiry.at_s = (uint32_t)oc_max(m->expiry.at_s, at_s);
+}
+
+static void need_expiry(struct oc_marks *m, const struct oc_replacement *r) {
+    m->expiry.used = true;
+    m->expiry.newest = oc_max(m->expiry.newest, r->version);
+    if (m->expiry.at_s < r->expired_s) {
+        extend_expiry(m, r->expired_s);
+    }
+}
+
+static bool is_stored(const struct oc_marks *m, uint32_t key, uint64_t from, uint32_t expired_s) {
+    return oc_mark_set_covers(&m->stored, key, from, expired_s) &&
+           oc_mark_set_covers(&m->writing, key, from, expired_s);
+}
+
+bool oc_marks_note(struct oc_marks *m, const struct oc_replacement *r) {
+    OC_CHECK(r->from >= OC_MARKS_ALL && m->count <= OC_MARKS_KEYS);
+    m->newest = oc_max(m->newest, r->version);
+    if (r->expired_s != 0) {
+        need_expiry(m, r);
+    } else {
+        need_key(m, r);
+    }
+    if (is_stored(m, r->key, OC_MARKS_ALL, 0)) {
+        return true;
+    }
+    if (!is_stored(m, r->key, r->from, r->expired_s)) {
+        m->asked++;
+        return false;
+    }
+    /* The replaced value is covered. If it is unsynced, so must be the one that it has replaced. */
+    return r->from == OC_MARKS_ALL || !oc_marks_are_awaited(m);
+}
+
+bool oc_marks_are_awaited(const struct oc_marks *m) {
+    return m->asked > m->served;
+}
+
+bool oc_marks_cover_all(const struct oc_marks *m) {
+    return m->range.from == OC_MARKS_ALL && m->stored.from == OC_MARKS_ALL &&
+           m->writing.from == OC_MARKS_ALL;
+}
+
+void oc_marks_keep_all(struct oc_marks *m, uint64_t version) {
+    if (m->range.from == OC_MARKS_ALL) {
+        widen(&m->range, OC_MARKS_ALL, version);
+        m->newest = oc_max(m->newest, version);
+    }
+}
+
+static struct oc_mark_set needed(const struct oc_marks *m) {
+    struct oc_range_mark range = m->earlier_range;
+
+    widen(&range, m->range.from, m->range.newest);
+    struct oc_mark_set set = {.from = range.from};
+
+    if (set.from != OC_MARKS_ALL) {
+        set.expired_s = m->expiry.at_s;
+        for (unsigned i = 0; i < m->count; i++) {
+            set.keys[set.count++] = m->keys[i].key;
+        }
+    }
+    return set;
+}
+
+static bool has_changed(const struct oc_marks *m) {
+    struct oc_mark_set set = needed(m);
+
+    return memcmp(&set, &m->writing, sizeof set) != 0;
+}
+
+void oc_marks_begin_update(struct oc_marks *m) {
+    m->writing = needed(m);
+    m->taken = m->asked;
+    m->updating = true;
+}
+
+void oc_marks_end_update(struct oc_marks *m, bool ok, uint64_t began_ns, uint64_t now_ns) {
+    OC_CHECK(m->updating && m->served <= m->taken && m->taken <= m->asked);
+    m->updating = false;
+    if (m->taken > m->served) {
+        m->slow_updates = now_ns - began_ns >= SLOW_NS ? m->slow_updates + 1 : 0;
+        m->seen_ns = now_ns; /* a client that waits is not quiet */
+    }
+    if (ok) {
+        m->stored = m->writing;
+        m->served = m->taken;
+    } else {
+        m->stored = (struct oc_mark_set){0};
+    }
+}
+
+static void end_interval(struct oc_marks *m, uint64_t durable_version, uint32_t time_s) {
+    unsigned kept = 0;
+
+    for (unsigned i = 0; i < m->count; i++) {
+        struct oc_key_mark k = m->keys[i];
+
+        if (k.used || k.newest > durable_version) {
+            k.used = false;
+            k.from = k.from <= durable_version ? OC_MARKS_ALL : k.from;
+            m->keys[kept++] = k;
+        }
+    }
+    m->count = kept;
+    if (m->earlier_range.newest <= durable_version) {
+        m->earlier_range = m->range;
+        m->range = (struct oc_range_mark){0};
+    }
+    if (m->expiry.used) {
+        m->expiry.used = false;
+        extend_expiry(m, time_s);
+    } else if (m->expiry.newest <= durable_version) {
+        m->expiry.at_s = 0;
+    }
+    if (m->asked == m->asked_before) {
+        m->slow_updates = 0;
+    }
+    m->asked_before = m->asked;
+}
+
+bool oc_marks_clear(struct oc_marks *m, uint64_t durable_version) {
+    if (m->newest > durable_version) {
+        return false;
+    }
+    m->count = m->slow_updates = 0;
+    m->range = m->earlier_range = (struct oc_range_mark){0};
+    m->expiry.at_s = 0;
+    m->expiry.used = false;
+    return has_changed(m);
+}
+
+bool oc_marks_tick(struct oc_marks *m, uint64_t durable_version, uint64_t now_ns, uint32_t time_s) {
+    if (m->newest != m->seen) {
+        m->seen = m->newest;
+        m->seen_ns = now_ns;
+    }
+    if (m->newest <= durable_version && now_ns >= m->seen_ns + QUIET_NS && !m->updating) {
+        m->interval_ns = now_ns;
+        return oc_marks_clear(m, durable_version);
+    }
+    if (now_ns < m->interval_ns + INTERVAL_NS) {
+        return false;
+    }
+    m->interval_ns = now_ns;
+    end_interval(m, durable_version, time_s);
+    return has_changed(m);
+}
+
+void oc_marks_resume(struct oc_marks *m, const struct oc_mark_set *set, uint64_t version) {
+    OC_CHECK(set->count <= OC_MARKS_KEYS);
+    *m = (struct oc_marks){.count = set->count,
+                           .earlier_range = {.from = set->from, .newest = version},
+                           .expiry = {.newest = version, .at_s = set->expired_s},
+                           .newest = version};
+    for (unsigned i = 0; i < set->count; i++) {
+        m->keys[i] =
+            (struct oc_key_mark){.from = OC_MARKS_ALL, .newest = version, .key = set->keys[i]};
+    }
+    m->writing = needed(m);
+}
