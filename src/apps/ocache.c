@@ -242,7 +242,8 @@ static void log_started(const struct ocache_local_node *node, struct ocache_node
            OC_F_U64("workers", ocache_node_workers(node)));
     if (ocache_node_resp_port(node) != 0) {
         oc_log(OC_LOG_INFO, "serving the Redis protocol", OC_F_STR("listen_resp", app->listen_resp),
-               OC_F_U64("resp_port", ocache_node_resp_port(node)));
+               OC_F_U64("resp_port", ocache_node_resp_port(node)),
+               OC_F_U64("max_connections", oc_node_max_connections(node)));
     }
 }
 

@@ -28,8 +28,8 @@
       .min = 0, .max = INT32_MAX, .arg = "SECONDS", .seconds = true)                               \
     X(ENUM, sync, "sync", "none",                                                                  \
       "When to fsync writes: none (left to the kernel), interval, or always (before the "          \
-      "acknowledgement). A power loss empties the node if it may have taken an overwrite or a "    \
-      "delete. A process crash loses nothing in any mode.",                                        \
+      "acknowledgement). A power loss also drops the values that lost writes may have "            \
+      "replaced, possibly all. A process crash loses nothing in any mode.",                        \
       .words = "none|interval|always")                                                             \
     X(DURATION, sync_interval_ns, "sync-interval", "1s",                                           \
       "Time between fsyncs with -sync interval.", .min = 1000000, .max = 3600000000000)            \
@@ -59,14 +59,15 @@
       .max = 64)                                                                                   \
     X(STRING, listen_addr, "listen-addr", "auto",                                                  \
       "Address for gRPC. An empty host means all addresses; port 0 picks a free port. auto means " \
-      ":9000 in a cluster or with tokens or mutual TLS, and otherwise 127.0.0.1:9000.",            \
+      ":9000 in a cluster or with tokens or mutual TLS, and otherwise localhost:9000, "            \
+      "which is both 127.0.0.1 and ::1.",                                                          \
       .arg = "HOST:PORT", .group = "Network")                                                      \
     X(STRING, listen_http, "listen-http", "auto",                                                  \
       "Address for the HTTP API, health checks, metrics and /ui. auto means port 9001 on the "     \
       "host of -listen-addr.",                                                                     \
       .arg = "HOST:PORT")                                                                          \
     X(STRING, listen_resp, "listen-resp", "",                                                      \
-      "Address for the Redis protocol, such as 127.0.0.1:6379. Empty means off.",                  \
+      "Address for the Redis protocol, such as localhost:6379. Empty means off.",                  \
       .arg = "HOST:PORT")                                                                          \
     X(UINT64, max_connections, "max-connections", "16384",                                         \
       "Maximum open connections per port. Further connections are closed.", .min = 1,              \

@@ -21,6 +21,8 @@ enum oc_plant {
     OC_PLANT_UNORDERED_UNLINK,  /* unlink segments without syncing the directory in between */
     OC_PLANT_FILE_ID_AGAIN,     /* resume the ids of value files where versions go on */
     OC_PLANT_ADMIT_PAST_FLIGHT, /* admit a stamp without looking at the writes in flight */
+    OC_PLANT_EVICTED_IS_NEW,    /* give no replace mark to a key whose eviction is unsynced */
+    OC_PLANT_STOP_UNSYNCED,     /* acknowledge unsynced writes during a stop */
     OC_PLANT_COUNT,
     /* Of membership and ring; tests/sim/sim_swim.c finds these. */
     OC_PLANT_SWIM_NO_REFUTE = 100, /* let accusations against ourselves stand */

@@ -59,6 +59,13 @@ void oc_device_call_end(const bool *outermost) {
     }
 }
 
+void oc_activity_check_sync(void) {
+    bool syncs_on_event_loop =
+        current != NULL && current->group != OC_NO_GROUP && current->loop != NULL;
+
+    (void)OC_COUNT(!syncs_on_event_loop); /* a late sync is better than none */
+}
+
 /* 0 where the system does not tell, so that the thread seems to sleep. */
 static uint64_t cpu_ns(pthread_t thread) {
     struct timespec used;

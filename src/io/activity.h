@@ -39,6 +39,10 @@ void oc_activity_leave(struct oc_activity *a);
 bool oc_device_call_begin(void);
 void oc_device_call_end(const bool *outermost);
 
+/* Call it before each fsync. One on a daemon's event loop would delay every client of that loop, so
+ * it is counted and logged as an unexpected state. */
+void oc_activity_check_sync(void);
+
 struct oc_activity_sample {
     pthread_t thread;
     const struct oc_loop *loop;

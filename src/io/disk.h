@@ -104,6 +104,8 @@ void oc_disk_posix_close(struct oc_disk *disk);
 /* The same for a directory that turned out not to be ours: a LOCK that this opening made goes too.
  */
 void oc_disk_posix_discard(struct oc_disk *disk);
+/* False: the kernel's boot id is unreadable, so every start looks like one after a reboot. */
+bool oc_disk_posix_has_boot_id(const struct oc_disk *disk);
 /* The descriptor behind a file of the real disk, for readers inside io/. It stays the file's. */
 int oc_disk_posix_fd(const struct oc_file *f);
 /* For benchmarks: the system calls made so far. */

@@ -225,7 +225,7 @@ static bool parse_boot_id(const char *text, uint8_t ret[16]) {
 
 /* An id that cannot be read must not equal any other, or a power loss would go unnoticed: then it
  * is random, and every start is treated as one after a power loss. */
-static void read_boot_id(uint8_t ret[16]) {
+static bool read_boot_id(uint8_t ret[16]) {
     char text[64];
     int fd = open("/proc/sys/kernel/random/boot_id", O_RDONLY | O_CLOEXEC);
     ssize_t n = fd >= 0 ? read(fd, text, sizeof text - 1) : -1;
@@ -237,7 +237,9 @@ static void read_boot_id(uint8_t ret[16]) {
     memset(ret, 0, 16);
     if (!parse_boot_id(text, ret)) {
         OC_CHECK(getrandom(ret, 16, 0) == 16); /* up to 256 bytes are never cut short */
+        return false;
     }
+    return true;
 }
 
 static bool is_in_memory(int fd) {
@@ -281,7 +283,7 @@ static int open_disk(const char *dir, bool own, struct oc_disk **ret, struct oc_
     disk->ops.ctx = disk;
     oc_disk_posix_fill(&disk->ops);
     oc_disk_posix_rings_init(disk);
-    read_boot_id(disk->boot_id);
+    disk->has_boot_id = read_boot_id(disk->boot_id);
     int rc = open_root(dir, own, &disk->root_fd, err);
     if (rc == 0 && own) {
         disk->in_memory = is_in_memory(disk->root_fd);

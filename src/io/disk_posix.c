@@ -331,9 +331,18 @@ static int posix_pwritev(struct oc_file *f, const struct iovec *iov, int iov_cou
     return 0;
 }
 
+/* A cluster's own state is still synced by the loops that decide it. That includes the root, which
+ * names its directory. */
+static void check_sync(const char *path) {
+    if (path[0] != '\0' && strncmp(path, "coordinator", strlen("coordinator")) != 0) {
+        oc_activity_check_sync();
+    }
+}
+
 static int posix_sync(struct oc_file *f, struct oc_error *err) {
     OC_DEVICE_CALL();
     OC_MAGIC_CHECK(f, OC_POSIX_FILE_MAGIC);
+    check_sync(f->path);
     count(&f->disk->syncs, 1);
     /* Never tried again, not even after EINTR: the kernel reports a write-back error once, and a
      * second call could claim that all is well. */
@@ -489,6 +498,7 @@ static int posix_sync_dir(void *ctx, const char *path, struct oc_error *err) {
     if (fd < 0) {
         return oc_disk_posix_fail(err, -fd, "cannot open directory", disk->dir, path);
     }
+    check_sync(path);
     count(&disk->syncs, 1);
     /* A file system that cannot sync directories, such as CIFS, offers nothing in its place. */
     int errnum = fsync(fd) == 0 || is_unsupported(errno) ? 0 : errno;
@@ -521,6 +531,7 @@ static int posix_sync_tree(void *ctx, const char *path, size_t file_count, struc
         file_count < WORTHWHILE_FILES) {
         return OC_E_UNIMPLEMENTED;
     }
+    check_sync(path);
     count(&disk->syncs, 1);
     /* It reports the errors since this descriptor was opened or last asked, so a new one would not
      * do. */
@@ -619,6 +630,10 @@ static int posix_space(void *ctx, struct oc_disk_space *ret, struct oc_error *er
 
 static void posix_boot_id(void *ctx, uint8_t ret[16]) {
     memcpy(ret, disk_of(ctx)->boot_id, 16);
+}
+
+bool oc_disk_posix_has_boot_id(const struct oc_disk *disk) {
+    return disk_of(disk->ctx)->has_boot_id;
 }
 
 void oc_disk_posix_fill(struct oc_disk *ops) {

@@ -19,8 +19,9 @@ struct oc_posix_disk {
     uint32_t magic;
     int root_fd;
     int lock_fd;
-    bool lock_made;      /* by this opening */
-    char *dir;           /* as it was given, for messages */
+    bool lock_made; /* by this opening */
+    char *dir;      /* as it was given, for messages */
+    bool has_boot_id;
     uint8_t boot_id[16]; /* read once: it cannot change under a running process */
     bool in_memory;      /* tmpfs or ramfs: no read waits for a device */
     uint64_t device;

@@ -114,7 +114,7 @@ void server_call_closed(struct oc_call *call, int code) {
     if (cfg->observe != NULL && call->method != NULL) {
         cfg->observe(cfg->service, call->method,
                      call->finished || call->answered ? call->status : code,
-                     server_clock_ns(w) - call->start_ns, call->conn->peer);
+                     server_clock_ns(w) - call->start_ns, call->conn->peer, call->from_peer);
     }
     if (call->http != NULL) {
         call->http->closed(call, code);
@@ -450,6 +450,10 @@ void oc_call_consumed(struct oc_call *call, size_t n) {
 
 bool oc_call_is_last_piece(const struct oc_call *call) {
     return call->last_piece;
+}
+
+void oc_call_set_from_peer(struct oc_call *call) {
+    call->from_peer = true;
 }
 
 void oc_call_set_relayed(struct oc_call *call) {

@@ -426,6 +426,16 @@ static int on_body(llhttp_t *parser, const char *at, size_t len) {
     return 0; /* dropped: what is left of a length that was found small enough */
 }
 
+static int on_chunk_header(llhttp_t *parser) {
+    struct oc_call *call = self(parser)->call;
+
+    if (call != NULL && call->started && !call->finished && !call->stream_gone &&
+        call->http->announced != NULL) {
+        call->http->announced(call, parser->content_length);
+    }
+    return 0;
+}
+
 /* Chunk extensions say nothing and are as good at keeping us busy as a body: no more of them than
  * of it. */
 static int on_extension(llhttp_t *parser, const char *at, size_t len) {
@@ -476,6 +486,7 @@ static const llhttp_settings_t settings = {
     .on_header_value_complete = on_value_complete,
     .on_headers_complete = on_headers_complete,
     .on_body = on_body,
+    .on_chunk_header = on_chunk_header,
     .on_chunk_extension_name = on_extension,
     .on_chunk_extension_value = on_extension,
     .on_message_complete = on_complete,

@@ -67,6 +67,11 @@ bool oc_http_call_is_cross_origin(const struct oc_call *call) {
     });
 }
 
+bool oc_http_call_lacks_length(const struct oc_call *call) {
+    return is_h1(call) && oc_call_header(call, "content-length").len == 0 &&
+           oc_call_header(call, "transfer-encoding").len == 0;
+}
+
 bool oc_http_call_bad_timeout(const struct oc_call *call) {
     return call->bad_timeout;
 }

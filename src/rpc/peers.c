@@ -492,6 +492,9 @@ int oc_peer_call_new(struct oc_peer *peer, const struct oc_peer_request *rq,
         return r;
     }
     atomic_fetch_add_explicit(&peer->stats->calls, 1, memory_order_relaxed);
+    if (rq->for_client) {
+        atomic_fetch_add_explicit(&peer->stats->client_calls, 1, memory_order_relaxed);
+    }
     *ret = pc;
     return 0;
 }

@@ -31,6 +31,7 @@ struct oc_peer_stats {
     _Atomic unsigned renewed; /* how often it was made so: the member is back */
     _Atomic int64_t connections;
     _Atomic uint64_t calls, failures, opened, retries;
+    _Atomic uint64_t client_calls; /* of `calls`, those that were made for a client */
 };
 
 struct oc_peer_board {
@@ -169,6 +170,7 @@ struct oc_peer_request {
     uint64_t deadline_ns; /* monotonic; UINT64_MAX: none */
     bool unary;           /* without a deadline it gets `unary_ms` */
     bool once;            /* no retries */
+    bool for_client;      /* it passes a client's call on */
     /* Use the channel of the previous call, so that the peer reads and answers a series of small
      * calls with fewer system calls. Otherwise the channels alternate by loop iteration. */
     bool same_channel;

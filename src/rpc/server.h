@@ -99,6 +99,8 @@ void oc_call_consumed(struct oc_call *call, size_t n);
  * steps than that client: it gets 64 stall times (1 MiB for the client's 16 KiB), unless `pressed`.
  * Its connection may reset 64 times as many streams. */
 void oc_call_set_relayed(struct oc_call *call);
+/* Another server has made the call, and no client. Only `observe` is told. */
+void oc_call_set_from_peer(struct oc_call *call);
 /* For `misdirected`: the call offers a proof of peer_proof.h. */
 bool oc_call_is_proof(const struct oc_call *call);
 
@@ -137,6 +139,8 @@ struct oc_http_calls {
     void (*start)(struct oc_call *call, void *service);
     /* Bytes of the body: gone on return, and back in the window with oc_http_call_consumed. */
     void (*piece)(struct oc_call *call, struct oc_span bytes);
+    /* The header of an HTTP/1.1 chunk says that so many bytes follow. May be NULL. */
+    void (*announced)(struct oc_call *call, uint64_t len);
     /* The body is complete. */
     void (*half_closed)(struct oc_call *call);
     /* oc_call_finish, once; or the layer ends the call: deadline, stall, budget. */
@@ -152,6 +156,8 @@ struct oc_span oc_http_call_path(const struct oc_call *call); /* still encoded *
 struct oc_span oc_http_call_query(const struct oc_call *call);
 /* A web page of another origin sent it. Browsers send a POST to any site without asking first. */
 bool oc_http_call_is_cross_origin(const struct oc_call *call);
+/* An HTTP/1 request with neither Content-Length nor chunks, which therefore has no body. */
+bool oc_http_call_lacks_length(const struct oc_call *call);
 bool oc_http_call_bad_timeout(const struct oc_call *call); /* Grpc-Timeout is malformed */
 /* What oc_call_method says from now on; who observes calls hears of those that have one. */
 void oc_http_call_set_method(struct oc_call *call, const struct oc_method *method);
@@ -241,7 +247,7 @@ struct oc_rpc_config {
     bool recheck_clients;
     /* Called for every finished call, for metrics and request logs. May be NULL. */
     void (*observe)(void *service, const struct oc_method *method, int code, uint64_t duration_ns,
-                    const char *peer);
+                    const char *peer, bool from_peer);
 };
 
 /* A default for `allowed_hosts`: localhost and this host's name. */

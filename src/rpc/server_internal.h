@@ -157,6 +157,7 @@ struct oc_call {
     bool assembling : 1;
     bool answered : 1;   /* HTTP: the method said how it ended, or we did */
     bool no_body : 1;    /* HTTP: of the response */
+    bool from_peer : 1;  /* oc_call_set_from_peer */
     bool relayed : 1;    /* oc_call_set_relayed */
     bool last_piece : 1; /* oc_call_is_last_piece */
     bool lingers : 1;    /* HTTP/2: sent, but the request goes on */

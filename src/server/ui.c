@@ -27,3 +27,11 @@ void oc_ui_style(struct oc_http *req, void *service) {
     (void)service;
     oc_ui_reply(req, "text/css; charset=utf-8", oc_span(oc_ui_css, oc_ui_css_bytes));
 }
+
+/* The page names its files and the routes by relative paths, so that it works behind a proxy. */
+void oc_ui_redirect(struct oc_http *req, void *service) {
+    static const struct oc_http_field location = {"location", "../ui"};
+
+    (void)service;
+    oc_http_reply_with(req, 308, "text/plain", &location, 1, OC_SPAN_EMPTY);
+}

@@ -1,10 +1,10 @@
 store_sources = files(
-  'log/files.c', 'log/live.c', 'log/moved.c', 'log/recover.c', 'log/recover_tail.c',
+  'log/expiry_time.c', 'log/files.c', 'log/live.c', 'log/moved.c', 'log/recover.c', 'log/recover_tail.c',
   'log/replaced.c', 'log/salvage.c', 'log/seglog_append.c', 'log/seglog_sync.c', 'log/segments.c', 'log/segscan.c',
   'log/space.c', 'log/spares.c', 'log/valfile.c', 'log/vclock.c',
   'tier/tier.c', 'tier/tier_mem.c', 'tier/tier_table.c',
   'objects/absence.c', 'objects/admit.c', 'objects/checkpoint.c', 'objects/format.c', 'objects/load_limit.c',
-  'objects/objects.c', 'objects/objects_hot.c',
+  'objects/objects.c', 'objects/objects_clear.c', 'objects/objects_hot.c',
   'objects/objects_list.c', 'objects/objects_load.c', 'objects/objects_read.c',
   'objects/objects_scan.c', 'objects/objects_upload.c', 'objects/objects_write.c', 'objects/reclaim.c',
   'objects/reclaim_drop.c', 'objects/reclaim_files.c', 'objects/reclaim_policy.c', 'objects/reclaim_room.c',

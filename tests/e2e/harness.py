@@ -245,9 +245,11 @@ class Node(Ocache):
     def close(self):
         """End the process whatever state it is in, and forget its files (the data directory stays)."""
         self.kill()
+        log = self.log()
         for name in os.listdir(self.work):
             os.unlink(os.path.join(self.work, name))
         os.rmdir(self.work)
+        assert "syncs_on_event_loop" not in log
 
     def rss_bytes(self):
         with open(f"/proc/{self.process.pid}/statm") as f:

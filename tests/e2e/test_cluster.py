@@ -260,6 +260,9 @@ def test_garbage_on_the_gossip_port_does_no_harm(members):
     assert one.sees(active=2)
 
 
+NEVER_FITS = "storage capacity exceeded: the value is larger than the disk limit"
+
+
 def test_a_value_that_can_never_fit_is_refused_alike_by_all(members):
     """Its owner alone knows its length beforehand; what the client hears is the same."""
     nodes = members(2, "-max-disk-usage", "32MiB", "-memory", "0")
@@ -273,8 +276,8 @@ def test_a_value_that_can_never_fit_is_refused_alike_by_all(members):
             assert c.find("big") is None
         r = subprocess.run(["curl", "-sS", "-m", "60", "-T", "-", "-w", "%{http_code}", n.url("/v1/cache/big")],
                            input=value, capture_output=True)
-        assert b'"storage capacity exceeded"' in r.stdout and r.stdout.endswith(b"429"), r
-    assert [text for _, text in answers] == ["storage capacity exceeded"]
+        assert NEVER_FITS.encode() in r.stdout and r.stdout.endswith(b"413"), r
+    assert [text for _, text in answers] == [NEVER_FITS]
     assert [code.name for code, _ in answers] == ["RESOURCE_EXHAUSTED"]
 
 
@@ -283,13 +286,17 @@ def test_a_length_that_can_never_fit_is_refused_before_the_value_is_sent(members
     nodes = members(2, "-max-disk-usage", "32MiB", "-memory", "0")
     all_see(nodes, active=2)
     size, sent = 48 << 20, 512 << 10
-    text = "storage capacity exceeded"
+    text = NEVER_FITS
     message = field(1, b"big") + varint(3 << 3 | 2) + varint(size)
     for n in nodes:
         with socket.create_connection(("127.0.0.1", n.http_port), timeout=30) as s:
             s.sendall(b"PUT /v1/cache/big HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/octet-stream\r\n"
                       b"Content-Length: %d\r\n\r\n" % size + bytes(sent))
-            assert s.recv(4096).startswith(b"HTTP/1.1 429 ")
+            assert s.recv(4096).startswith(b"HTTP/1.1 413 ")
+        with socket.create_connection(("127.0.0.1", n.http_port), timeout=30) as s:
+            s.sendall(b"PUT /v1/objects/big HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n"
+                      b"%x\r\n" % (16 << 40) + bytes(sent))
+            assert s.recv(4096).startswith(b"HTTP/1.1 413 ")
         with Peer(n.grpc_port) as p:
             p.call(1, "/cache.CacheService/PutObject", raw=b"", end=False)
             p.upload(1, grpc_message(message, length=len(message) + size) + bytes(sent))

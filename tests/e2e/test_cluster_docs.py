@@ -239,8 +239,9 @@ def test_the_compose_file_has_three_nodes_that_find_each_other(tmp_path):
     finally:
         for n in nodes:
             n.close()
-    published = [p for s in services.values() for p in s["ports"]]
-    assert len({p.split(":")[0] for p in published}) == 6 and {p.split(":")[1] for p in published} == {"9000", "9001"}
+    published = [p.rsplit(":", 2) for s in services.values() for p in s["ports"]]
+    assert len({p[1] for p in published}) == 6 and {p[2] for p in published} == {"9000", "9001"}
+    assert {p[0] for p in published} == {"${OCACHE_PUBLISH:-127.0.0.1}"}
 
 
 @pytest.mark.parametrize("who", ["kubernetes", "compose"])

@@ -148,7 +148,7 @@ def test_E10_a_known_size_is_refused_at_once(new_node):
             b"Content-Length: 1073741824\r\n\r\n")
     with socket.create_connection(("127.0.0.1", n.http_port), timeout=20) as s:
         s.sendall(head)  # and nothing of the body
-        assert s.recv(4096).startswith(b"HTTP/1.1 429 ")
+        assert s.recv(4096).startswith(b"HTTP/1.1 413 ")
     with n.client() as c:
         code, text = error_of(lambda: c.put("big", bytes(48 * MIB)))
         assert code == Code.RESOURCE_EXHAUSTED and "capacity" in text

@@ -298,7 +298,7 @@ def test_a_raw_put_longer_than_any_store(ring):
     for node, sent in ((owner, 0), (via, (64 << 10) + (256 << 10) + 1)):
         with raw_connection(node.http_port) as s:
             s.sendall(head + bytes(sent))
-            assert s.recv(4096).startswith(b"HTTP/1.1 429 ")
+            assert s.recv(4096).startswith(b"HTTP/1.1 413 ")
     wait_for(lambda: all(n.metrics()["ocache_streams_active"] == 0 for n in ring.nodes), 30, "its end")
     assert not holds(owner, key)
 

@@ -1,6 +1,8 @@
 """A node on unusual hosts: large pages, file systems with missing features, and little memory."""
 
+import concurrent.futures
 import os
+import re
 import socket
 import subprocess
 import threading
@@ -123,6 +125,49 @@ def test_the_index_stays_within_the_memory_limit(new_node, tmp_path):
 
 
 @pytest.mark.long
+def test_only_the_write_that_needs_an_fsync_waits_for_it(shimmed_node, tmp_path):
+    stall = tmp_path / "stall"
+    n = shimmed_node([f'-DSTALL_WHILE="{stall}"'], "-workers", "1", "-ttl", "1000")
+    with n.client() as c, concurrent.futures.ThreadPoolExecutor() as pool:
+        c.put("small", b"old", ttl=500)
+        c.put("large", b"old", ttl=500)
+        stall.touch()
+        try:
+            waiting = [
+                pool.submit(c.put, "small", b"new"),
+                pool.submit(c.put, "large", bytes(60_000)),
+            ]
+            wait_for(
+                lambda: c.get("small") == b"new" and len(c.get("large")) > 3, 30, "the overwrites"
+            )
+            c.put("other", b"v", timeout=20)
+            c.delete("absent", timeout=20)
+            assert not any(write.done() for write in waiting)
+        finally:
+            stall.unlink()
+        for write in waiting:
+            write.result()
+        assert (c.get("small"), c.get("large")) == (b"new", bytes(60_000))
+
+
+def test_localhost_is_both_loopback_addresses(new_node):
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        pytest.skip("this host has no IPv6")
+    n = new_node(
+        *(word for port in ("addr", "http", "resp") for word in (f"-listen-{port}", "localhost:0"))
+    )
+    for host in "127.0.0.1", "::1":
+        for port in n.grpc_port, n.http_port, n.resp_port:
+            with socket.create_connection((host, port), timeout=60) as s:
+                s.sendall(b"PING\r\n" if port == n.resp_port else b"GET /ready HTTP/1.0\r\n\r\n")
+                assert re.match(rb"\+PONG|HTTP/1.1 200", s.recv(4096))
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection(("127.0.0.2", n.grpc_port))
+    assert re.search(r"serving the Redis protocol .* max_connections=[1-9]", n.log())
+
+
 def test_a_put_that_times_out_behind_a_stalled_fsync_says_so(shimmed_node, tmp_path):
     """The disk limit is small, because only then does a put soon depend on a sync."""
     stall = tmp_path / "stall"

@@ -622,7 +622,7 @@ def test_json_beyond_the_limit_of_a_message(node):
         answer = c.recv(4096)
     except OSError:
         pass
-    assert answer == b"" or answer.startswith(b"HTTP/1.1 429 ")
+    assert answer == b"" or answer.startswith(b"HTTP/1.1 413 ")
     c.close()
     assert http_get(node.url("/v1/cache/j"), method="HEAD")[0] == 404
 

@@ -258,7 +258,7 @@ def test_a_value_of_known_length_that_cannot_fit_evicts_nothing(new_node, tmp_pa
         )
         assert done.returncode == 1 and b"ResourceExhausted" in done.stderr
         assert c.list_all() == keys
-        assert Api(n, n.http_port, "1.1").put("x", bytes(40 * MIB)).status == 429
+        assert Api(n, n.http_port, "1.1").put("x", bytes(40 * MIB)).status == 413
         assert c.list_all() == keys
 
 

@@ -252,7 +252,8 @@ def test_a_neighbour_that_takes_every_inode_costs_only_what_new_values_replace(n
         assert n.stop() == 0
 
 
-def test_uploads_of_unknown_length_evict_an_eighth_of_the_cache_at_most(new_node):
+@pytest.mark.parametrize("size", [50_000, 300_000], ids=["records", "files"])
+def test_uploads_of_unknown_length_evict_an_eighth_of_the_cache_at_most(new_node, size):
     n = new_node("-memory", "0", "-max-disk-usage", "64MiB")
 
     def upload(mib, headers):
@@ -263,12 +264,58 @@ def test_uploads_of_unknown_length_evict_an_eighth_of_the_cache_at_most(new_node
             return response.status, response.read()
 
     with n.client() as c:
-        for i in range(1600):
-            c.put(f"small/{i}", bytes(50_000))
+        for i in range(80_000_000 // size):
+            c.put(f"small/{i}", bytes(size))
         for _ in range(4):  # a retry does not get what the last attempt has evicted
             status, body = upload(30, {})
             assert status == 429 and b"Content-Length" in body
         # Once the eviction for the puts has caught up, the cache holds 58 MiB.
-        assert len(c.list_all()) * 50_000 >= (58 - 10) * MIB, "an eighth, and two segments"
+        assert len(c.list_all()) * size >= (58 - 10) * MIB, "an eighth, and two segments"
     assert upload(6, {})[0] == 204
     assert upload(30, {"Content-Length": str(30 * MIB)})[0] == 204
+
+
+def begin_chunks(node, key):
+    s = socket.create_connection((node.host, node.http_port), timeout=60)
+    s.sendall(b"PUT /v1/objects/%s HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n" % key)
+    return s
+
+
+@pytest.mark.parametrize("size", [50_000, 300_000], ids=["records", "files"])
+def test_the_largest_upload_of_unknown_length_is_refused(new_node, size):
+    """Of 64 MiB, uploads of over 4 MiB may evict 8 MiB together, and smaller ones more."""
+    n = new_node("-memory", "0", "-max-disk-usage", "64MiB")
+    chunk, end = b"100000\r\n" + bytes(MIB) + b"\r\n", b"0\r\n\r\n"
+    with n.client() as c, contextlib.ExitStack() as stack:
+        for i in range(70_000_000 // size):
+            c.put(f"old/{i}", bytes(size))
+        largest, large, *small = (stack.enter_context(begin_chunks(n, b"up%d" % i)) for i in range(7))
+        largest.sendall(chunk * 7)
+        wait_for(lambda: any(os.path.getsize(os.path.join(n.directory, p)) > 6.5 * MIB for p in n.disk_files()[1]), 60, "its bytes")
+        large.sendall(chunk * 6 + end)
+        assert large.recv(4096).startswith(b"HTTP/1.1 204 ")
+        for s in small:
+            s.sendall(chunk * 3)
+        for s in small:
+            s.sendall(end)
+            assert s.recv(4096).startswith(b"HTTP/1.1 204 ")
+        largest.sendall(chunk + end)
+        assert largest.recv(4096).startswith(b"HTTP/1.1 429 ")
+
+
+def test_a_huge_chunk_is_refused_at_its_header(new_node):
+    with begin_chunks(new_node(), b"huge") as s:
+        s.sendall(b"%x\r\n" % (100 << 40))
+        assert s.recv(4096).startswith(b"HTTP/1.1 413 ")
+
+
+@pytest.mark.parametrize("path", [b"/v1/objects/k", b"/v1/cache/k"])
+def test_a_put_without_a_length_keeps_the_value(new_node, path):
+    n = new_node()
+    with n.client() as c:
+        c.put("k", b"v")
+        for length, status, value in (b"", b"411", b"v"), (b"Content-Length: 0\r\n", b"20", b""):
+            with socket.create_connection((n.host, n.http_port), timeout=60) as s:
+                s.sendall(b"PUT %s HTTP/1.1\r\nHost: localhost\r\n%s\r\n" % (path, length))
+                assert s.recv(4096).startswith(b"HTTP/1.1 " + status)
+            assert c.get("k") == value

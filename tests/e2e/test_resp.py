@@ -1017,3 +1017,41 @@ def test_go_redis(nodes, goredis):
         [goredis, f"127.0.0.1:{nodes[0].resp_port}"], capture_output=True, text=True, timeout=300
     )
     assert (done.returncode, done.stdout) == (0, ""), done.stderr
+
+
+def test_unsupported_commands_are_counted_by_name_and_logged_once(new_node):
+    n = new_node("-listen-resp", "127.0.0.1:0")
+    commands = [
+        ("HSET", "k", "f", "v"),
+        ("EVAL", "return 1", 0),
+        ("CLIENT", "TRACKING", "on"),
+        ("SET", "k", "v", "ODD"),
+    ]
+    strange = [("x" + "".join(word),) for word in itertools.product("abcdefgh", repeat=2)]
+    with Conn(n.resp_port) as c:
+        c.pipeline([*commands * 3, ('pass"word1',), *strange, ("GET", "k"), ("sadd", "k", "v")])
+    counts = {
+        name.split('"')[1]: count
+        for name, count in n.metrics().items()
+        if name.startswith("ocache_resp_unsupported")
+    }
+    known = {"hset": 3, "eval": 3, "client|tracking": 3, "set": 3, "sadd": 1}
+    assert counts == {**known, **{name: 1 for (name,) in strange[:31]}, "other": 34}
+    wait_for(lambda: "unsupported: sadd" in n.log(), 30, "the last line")
+    assert sorted(re.findall(r"refused as unsupported: ([a-z|]+)", n.log())) == sorted(counts)
+
+
+def test_a_flush_of_many_keys_writes_no_record_for_each(new_node):
+    n = new_node("-listen-resp", "127.0.0.1:0")
+    with Conn(n.resp_port) as c:
+        c.pipeline(
+            [("SET", "large", bytes(300_000)), *(("SET", f"k{i}", "v") for i in range(5000))]
+        )
+        before = n.metrics()["ocache_log_appended_records_total"]
+        assert c("FLUSHALL") == "OK"
+        assert n.metrics()["ocache_log_appended_records_total"] < before + 10
+        assert (c("DBSIZE"), c("GET", "k1"), c("GET", "large")) == (0, None, None)
+        c("SET", "k2", "new")
+    n.kill()
+    with Conn(n.start().resp_port) as c:
+        assert c("KEYS", "*") == [b"k2"]

@@ -9,6 +9,7 @@ import time
 import pytest
 
 from harness import CHUNK, pattern, wait_for
+from resp import Conn
 from slow_clock import SlowClock
 
 CLASSES = [10, 100 << 10, CHUNK + 1, 3 << 20]
@@ -226,8 +227,8 @@ class SteppedClock:
 def test_T7_wall_clock_is_stepped(new_node, tmp_path):
     """Neither does a step back revive a key, nor does a correction let new ones die at once or live for hours."""
     clock = SteppedClock(tmp_path)
-    n = new_node(env=clock.env)
-    with n.client() as c:
+    n = new_node("-listen-resp", "127.0.0.1:0", env=clock.env)
+    with n.client() as c, Conn(n.resp_port) as redis:
         c.put("short", b"v", ttl=2)
         c.put("plain", b"v")
         wait_for(lambda: c.find("short") is None, 20, "expiry")
@@ -236,10 +237,10 @@ def test_T7_wall_clock_is_stepped(new_node, tmp_path):
             clock.step(step)
             assert c.find("short") is None and c.find("plain") == b"v"
             if back:
-                wait_for(lambda: c.find("long") is None, 20, "the step back to end every TTL")
-            else:
-                assert c.find("long") == b"v"
-                c.delete("long")
+                wait_for(lambda step=step: abs(redis("EXPIRETIME", "long") - time.time() - step - 100000) < 60, 20, "the correction")
+                assert 99940 < redis("TTL", "long") <= 100001
+            assert c.find("long") == b"v"
+            c.delete("long")
             assert c.list_all() == ["plain"]
             seen, gone = lifetime(c, "new", lambda: c.put("new", b"v", ttl=2))
             assert seen <= 2 and gone > 1, step

@@ -11,6 +11,7 @@ import pytest
 
 from cluster import Member, all_joined, all_see, free_ports, start_together
 from harness import ROOT, http_get, wait_for
+from resp import Conn
 from ring import Ring
 
 FILES = {"/ui": ("text/html; charset=utf-8", "page.html"), "/ui/page.css": ("text/css; charset=utf-8", "page.css"),
@@ -79,6 +80,14 @@ def test_a_single_node_has_no_cluster_and_counts_its_traffic(new_node):
     assert data(n)["node"]["keys"] == 20 and data(n)["node"]["valueBytes"] == 20000
 
 
+def test_redis_commands_are_calls(new_node):
+    n = new_node("-listen-resp", "127.0.0.1:0")
+    with Conn(n.resp_port) as c:
+        c.pipeline([("SET", "k", "v"), ("GET", "k"), ("HSET", "k", "f", "v")])
+    wait_for(lambda: [sum(data(n)["history"][name]) for name in ("calls", "errors")] == [3, 1], 30, "the sample")
+    assert http_get(n.url("/ui/"))[2] == http_get(n.url("/ui"))[2]
+
+
 @pytest.mark.cluster
 def test_three_nodes_one_of_them_with_markup_for_a_name(tmp_path):
     gossip = free_ports(3)
@@ -108,11 +117,16 @@ def test_three_nodes_one_of_them_with_markup_for_a_name(tmp_path):
                 c.put(f"k{i}", b"v")
         wait_for(lambda: sum(data(nodes[0])["history"]["forwarded"]) > 0, 30, "what was forwarded")
         assert all(m["calls"] > 0 for m in data(nodes[0])["cluster"]["nodes"] if not m["self"])
+        # The second node has had calls only from other nodes, and has made only its own.
+        assert all(m["calls"] == 0 for m in data(nodes[1])["cluster"]["nodes"])
+        assert nodes[1].metrics()["ocache_keys_total"] > 0
+        assert nodes[1].metrics()['ocache_client_calls_total{result="ok"}'] == nodes[1].metrics()[
+            'ocache_rpc_requests_total{method="GetTopology",status="success"}']
         body = http_get(nodes[0].url("/ui/data"))[2]
         assert json.dumps(HOSTILE).encode() in body  # a text; the page sets it as one
         nodes[1].stop()
         all_see([nodes[0], nodes[2]], active=2)
-        left = ring_of(nodes[0], lambda c: c["members"] == 2)
+        left = ring_of(nodes[0], lambda c: [m["id"] for m in c["nodes"] if m["state"] == "stopped"] == ["node2"])
         assert sum(m["owned"] for m in left["nodes"]) == 1 << 32
     finally:
         for n in nodes:
@@ -198,7 +212,7 @@ def test_with_tokens_the_page_is_open_and_its_data_is_not(new_node, tmp_path):
     n = new_node("-auth-token-file", str(tmp_path / "tokens"))
     for path in FILES:
         assert http_get(n.url(path))[0] == 200
-    for path in ("/ui/data", "/ui/", "/ui/page.css/", "/metrics"):
+    for path in ("/ui/data", "/ui/data/", "/ui/page.css/", "/metrics"):
         assert http_get(n.url(path))[0] == 401, path
     request = urllib.request.Request(n.url("/ui/data"), headers={"Authorization": "Bearer secret-of-the-page"})
     with urllib.request.urlopen(request, timeout=30) as reply:

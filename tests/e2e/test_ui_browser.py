@@ -5,11 +5,13 @@ import os
 import re
 import shutil
 import struct
+import time
 import zlib
 
 import pytest
 
 import browser
+from browser_page import Page
 from cluster import Member, all_see, free_ports, start_together
 from harness import wait_for
 from test_replication_admin import settled
@@ -172,6 +174,40 @@ def test_with_one_copy_a_dead_nodes_share_is_unavailable(tmp_path):
     shown = float(re.search(r"<dt>Unavailable</dt><dd>([\d.]+)", dom)[1]) / 100
     assert abs(shown - missed) < 0.1 and "2 of 3" in dom
     assert "node2. Their values cannot be read until they return." in dom
+
+
+@pytest.mark.timeout(300)
+def test_the_page_stays_true_for_70_seconds_after_a_kill(tmp_path):
+    """That is past the heartbeat timeout, at which gossip takes the node out of the ring."""
+    gossip, keys = free_ports(3), [f"{i}/key" for i in range(600)]
+    nodes = [Member(tmp_path / str(i), f"node{i}", gossip[i], gossip, "-heartbeat-timeout", "1m") for i in range(3)]
+    try:
+        start_together(nodes)
+        all_see(nodes, active=3)
+        settled(nodes)
+        with nodes[0].client() as c, Page(nodes[0].url("/ui"), 1280) as page:
+            for key in keys:
+                c.put(key, b"v")
+            wait_for(lambda: "3 of 3" in page.text("#figures"), 60, "the page")
+            nodes[2].kill()
+            end = time.monotonic() + 70
+            wait_for(lambda: "✕ down" in page.text("#nodes"), 60, "the verdict")
+            missed = sum(c.find(key) is None for key in keys) / len(keys)
+            rows = [(m["id"], m["owned"], m["calls"]) for m in data(nodes[0])["cluster"]["nodes"]]
+            events = page.text("#events")
+            assert events.count("→ down") == 1 and "→ active" not in events
+            while time.monotonic() < end:
+                assert page.text("#nodes").count("● active") == 2 and "✕ down" in page.text("#nodes")
+                assert "2 of 3" in page.text("#figures") and "node2" in page.text("#notice")
+                assert page.evaluate("document.querySelector('#ring .middle').textContent") == "2"
+                shown = float(re.search(r"Unavailable ([\d.]+)", page.text("#replication-facts"))[1]) / 100
+                assert abs(shown - missed) < 0.1 and page.text("#events") == events
+                assert [(m["id"], m["owned"], m["calls"]) for m in data(nodes[0])["cluster"]["nodes"]] == rows
+                time.sleep(1)  # between two looks
+            assert page.text("#legend-calls").endswith(" 0 failed")
+    finally:
+        for n in nodes:
+            n.close()
 
 
 def test_a_wrong_token_can_be_replaced(new_node, tmp_path):

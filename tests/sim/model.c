@@ -55,7 +55,7 @@ static void name_make(struct model_key *k, unsigned i) {
 
 void model_init(struct model *m, uint64_t wall_ns) {
     memset(m, 0, sizeof *m);
-    m->wall_ns = m->wall_max_ns = wall_ns;
+    m->wall_ns = wall_ns;
     m->next_seq = m->next_value = 1;
     for (unsigned i = 0; i < MODEL_KEYS; i++) {
         struct model_key *k = &m->keys[i];
@@ -95,8 +95,11 @@ size_t model_begin(struct model *m, struct model_key *k, uint64_t value, uint32_
         k->writes = realloc(k->writes, k->cap * sizeof *k->writes);
         OC_CHECK(k->writes != NULL);
     }
-    k->writes[k->count] = (struct model_write){
-        .seq = m->next_seq++, .value = value, .len = len, .expires_at_s = expires_at_s};
+    k->writes[k->count] = (struct model_write){.seq = m->next_seq++,
+                                               .value = value,
+                                               .len = len,
+                                               .expires_at_s = expires_at_s,
+                                               .followed_ns = m->followed_ns};
     if (value != 0) {
         ever_add(k, value, len);
         k->missed = false;
@@ -136,24 +139,14 @@ static bool bytes_are(uint64_t value, uint32_t len, struct oc_span bytes) {
 
 enum expiry { LIVE, EXPIRED, UNSURE };
 
-/* A clock that stepped back leaves a range in which the store may know or not know of the later
- * time. */
+/* A value may expire early by the steps back that the store has followed after its write. */
 static enum expiry expiry_of(const struct model *m, const struct model_write *w) {
-    if (w->expires_at_s != 0 && w->ttl_void) {
-        return UNSURE; /* the process may have died before the correction was durable */
-    }
-    if (w->expires_at_s == 0 || w->expires_at_s > m->wall_max_ns / OC_NS_PER_S) {
+    uint64_t latest_ns = m->wall_ns + m->stepped_ns - w->followed_ns;
+
+    if (w->expires_at_s == 0 || w->expires_at_s > latest_ns / OC_NS_PER_S) {
         return LIVE;
     }
     return w->expires_at_s <= m->wall_ns / OC_NS_PER_S ? EXPIRED : UNSURE;
-}
-
-void model_correct_clock(struct model *m) {
-    for (struct model_key *k = m->keys; k < m->keys + MODEL_KEYS; k++) {
-        for (size_t i = 0; i < k->count; i++) {
-            k->writes[i].ttl_void = true;
-        }
-    }
 }
 
 /* Seen as a miss though the value lives: evicted, then. */
@@ -163,6 +156,14 @@ static void count_miss(struct model *m, struct model_key *k, const struct model_
         k->missed = true;
         m->missed++;
     }
+}
+
+static bool is_expiry_of(const struct model *m, const struct model_write *w, uint32_t at_s) {
+    if (w->expires_at_s == 0 || at_s == 0) {
+        return w->expires_at_s == at_s;
+    }
+    return at_s <= w->expires_at_s &&
+           w->expires_at_s - at_s <= (m->stepped_ns - w->followed_ns) / OC_NS_PER_S;
 }
 
 static bool shows(const struct model *m, const struct model_write *w,
@@ -178,7 +179,7 @@ static bool shows(const struct model *m, const struct model_write *w,
     if (!seen->found) {
         return e != LIVE || m->evicts;
     }
-    return e != EXPIRED && w->expires_at_s == seen->expires_at_s &&
+    return e != EXPIRED && is_expiry_of(m, w, seen->expires_at_s) &&
            bytes_are(w->value, w->len, seen->bytes);
 }
 
@@ -293,7 +294,7 @@ bool model_check_ever(struct model *m, struct model_key *k, const struct model_s
 static void allow_points(const struct model *m, const struct model_key *k,
                          const struct model_seen *seen, uint16_t *allowed, uint16_t mark) {
     for (size_t i = 0; i < k->count; i++) {
-        if (!shows(m, &k->writes[i], seen)) {
+        if (!shows(m, &k->writes[i], seen) && (seen->found || !k->in_doubt)) {
             continue;
         }
         uint64_t end = m->next_seq;

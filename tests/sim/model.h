@@ -20,7 +20,7 @@ struct model_write {
     uint32_t len;
     uint32_t expires_at_s;
     bool acked;
-    bool ttl_void; /* the clock was corrected since, so it has expired if it ever does */
+    uint64_t followed_ns; /* the model's, when it was written */
     bool nothing; /* a deletion that found nothing to delete: it changed nothing and has no place in
                      the log */
 };
@@ -31,6 +31,7 @@ struct model_key {
     struct model_write
         *writes; /* since the last start, oldest first; [0] is the state at the start */
     size_t count, cap;
+    bool in_doubt;  /* after a power loss: it may miss, because a lost write may have replaced it */
     bool missed;    /* its value was seen to be evicted */
     size_t floor;   /* reads have seen writes[floor]: nothing older may be seen */
     uint64_t *ever; /* value ids this key ever had, with lengths beside them */
@@ -41,11 +42,13 @@ struct model_key {
 struct model {
     struct model_key keys[MODEL_KEYS];
     uint64_t next_seq, next_value;
-    uint64_t wall_ns;     /* the virtual wall clock */
-    uint64_t wall_max_ns; /* the latest time that the store may go by */
-    bool evicts;          /* the store may drop values that live */
-    uint64_t missed;      /* how many were seen to be gone */
-    char fault[512];      /* what was violated; empty = nothing */
+    uint64_t wall_ns; /* the virtual wall clock */
+    /* By how much its steps back may have moved expiries so far, and the part of that which the
+     * store has had the chance to follow. */
+    uint64_t stepped_ns, followed_ns;
+    bool evicts;     /* the store may drop values that live */
+    uint64_t missed; /* how many were seen to be gone */
+    char fault[512]; /* what was violated; empty = nothing */
 };
 
 void model_init(struct model *m, uint64_t wall_ns);
@@ -83,9 +86,6 @@ bool model_check_ever(struct model *m, struct model_key *k, const struct model_s
 /* After a power loss: is there one point in the log such that every key shows its state at that
  * point, and is it behind every write with seq <= floor_seq? */
 bool model_check_prefix(struct model *m, const struct model_seen *seen, uint64_t floor_seq);
-
-/* The wall clock is so far behind that the store may end every TTL. */
-void model_correct_clock(struct model *m);
 
 void model_fault(struct model *m, const char *fmt, ...) __attribute__((format(printf, 2, 3)));
 

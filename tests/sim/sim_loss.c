@@ -1,8 +1,9 @@
 /* What a start may show after a power loss or a flipped bit. By default that is never a value that
- * an acknowledged write has replaced, and values are dropped only if such a write may be lost. */
+ * an acknowledged write has replaced, and a value is dropped only if such a write may be lost. */
 #include <string.h>
 
 #include "sim_state.h"
+#include "store/objects/store.h"
 
 /* Each key is a miss, or has its newest acknowledged value or one that was in flight. */
 static void check_no_old_value(struct sim *s) {
@@ -13,20 +14,37 @@ static void check_no_old_value(struct sim *s) {
     }
 }
 
-static bool has_dropped(struct sim *s) {
-    struct oc_objects_stats st;
-
-    oc_objects_stats(s->store, &st);
-    return st.outdated > 0;
-}
-
 /* Format 1 has no replace mark, and a power loss in the upgrade may have dropped the values. */
 static bool is_upgraded(const struct sim *s) {
     return sim_upgrades(s) && s->life == 0;
 }
 
+/* Whether the store may have marked every value, or every one that it had not synced. */
+static bool marks_are_coarse(const struct sim *s) {
+    unsigned replaced = 0;
+
+    for (size_t i = 0; i < MODEL_KEYS; i++) {
+        replaced += s->replaced[i];
+    }
+    /* With a log that is suspect, the store does not know which keys are on the disk. */
+    return replaced > OC_MARKS_KEYS || s->was_suspect || oc_seglog_suspects(&s->store->log);
+}
+
+/* A value that is about to expire may have expired under a clock that was ahead. */
+static bool expires_soon(const struct model_key *k) {
+    for (size_t i = 0; i < k->count; i++) {
+        if (k->writes[i].expires_at_s != 0) {
+            return true; /* no TTL here is over 8 s */
+        }
+    }
+    return false;
+}
+
 void sim_check_power_loss(struct sim *s) {
     bool always = s->cfg.sync == OC_SYNC_ALWAYS;
+    bool may_drop = !s->keeps && !always && !s->stop_is_synced;
+    struct oc_objects_stats st;
+    uint64_t in_doubt = 0;
 
     if (!s->keeps) {
         check_no_old_value(s);
@@ -34,11 +52,15 @@ void sim_check_power_loss(struct sim *s) {
             return;
         }
     }
-    if (has_dropped(s)) {
-        if (s->keeps || always || s->replaced_seq == 0) {
-            model_fault(&s->model,
-                        "values were dropped, though no lost write can have replaced one");
-        }
+    for (size_t i = 0; i < MODEL_KEYS; i++) {
+        struct model_key *k = &s->model.keys[i];
+
+        k->in_doubt = may_drop && (s->replaced[i] || expires_soon(k) || marks_are_coarse(s));
+        in_doubt += k->in_doubt;
+    }
+    oc_objects_stats(s->store, &st);
+    if (st.outdated > 0 && in_doubt == 0) {
+        model_fault(&s->model, "values were dropped, though no lost write can have replaced one");
     } else if (always || !s->sync_faults) {
         (void)model_check_prefix(&s->model, s->seen, s->floor_seq);
     }

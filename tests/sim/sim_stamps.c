@@ -122,6 +122,11 @@ void sim_stamps_published(struct sim *s, const struct writer *w, size_t i) {
         ks->acked = written(s, o);
         ks->acked.at_ns = w->appended_ns;
     }
+    /* A deletion whose sync has failed may have taken effect, and removed the stamp. */
+    if (o->is_delete && o->result == OC_E_UNAVAILABLE &&
+        oc_objects_peek(s->store, o->key, &obj) != 0) {
+        ks->acked.stamp = 0;
+    }
     if (o->superseded && oc_objects_peek(s->store, o->key, &obj) == 0 && obj.version < o->stamp) {
         model_fault(&s->model, "key %td: superseded, but an older stamp is read",
                     w->keys[i] - s->model.keys);
@@ -192,7 +197,10 @@ void sim_stamps_restarted(struct sim *s, enum sim_ending end) {
         model_fault(&s->model, "the newest put has gone back, and no loss is reported");
     }
     s->acked_put = 0;
-    if (end == SIM_POWER && s->cfg.sync != OC_SYNC_ALWAYS && !oc_objects_lost_writes(s->store)) {
+    /* After the sync for a stop, sim_check_power_loss allows no loss instead. */
+    bool may_be_safe = s->cfg.sync == OC_SYNC_ALWAYS || (s->stopping && !s->cfg.stamped);
+
+    if (end == SIM_POWER && !may_be_safe && !oc_objects_lost_writes(s->store)) {
         model_fault(&s->model, "a power loss is not reported");
     }
 }

@@ -68,15 +68,17 @@ struct sim {
     struct oc_clock clock;
     struct oc_objects_config cfg;
     uint64_t mono_ns;
-    uint64_t acked_seq;         /* newest acknowledged write */
-    uint64_t acked_put;         /* newest acknowledged put of this life */
-    uint64_t tick_ns, tick_seq; /* an earlier tick and what was acknowledged before it */
-    uint64_t floor_seq;         /* what the sync mode promises to survive a power loss */
-    uint64_t replaced_seq;      /* newest write of a key that had one before, or deletion */
-    bool keeps;                 /* the store keeps values that lost writes may have replaced */
-    uint64_t evicted;           /* values that the store said it evicted, in earlier lives */
-    uint64_t physical_floor;    /* the least bytes since the start */
+    uint64_t acked_seq;            /* newest acknowledged write */
+    uint64_t acked_put;            /* newest acknowledged put of this life */
+    uint64_t tick_ns, tick_seq;    /* an earlier tick and what was acknowledged before it */
+    uint64_t floor_seq;            /* what the sync mode promises to survive a power loss */
+    bool replaced[MODEL_KEYS];     /* in this life, by a write of a key that had a value before */
+    bool stopping, stop_is_synced; /* oc_objects_begin_stop was called; a tick has followed */
+    bool keeps;                    /* the store keeps values that lost writes may have replaced */
+    uint64_t evicted;              /* values that the store said it evicted, in earlier lives */
+    uint64_t physical_floor;       /* the least bytes since the start */
     uint64_t sync_failures;
+    bool was_suspect;     /* the log, at some time of this life */
     bool sync_faults;     /* syncs have failed since the last start */
     bool died_reclaiming; /* the last life ended in the middle of reclaim */
     enum sim_scene scene;

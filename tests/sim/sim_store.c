@@ -18,7 +18,7 @@
 #include "sim_state.h"
 #include "sim_store.h"
 #include "sim_unlinks.h"
-#include "store/objects/objects.h"
+#include "store/objects/store.h"
 
 void sim_tell(const struct sim *s, const char *fmt, ...) {
     va_list ap;
@@ -42,10 +42,6 @@ static struct oc_now sim_now(void *ctx) {
 static void advance(struct sim *s, uint64_t ns) {
     s->mono_ns += ns;
     s->model.wall_ns += ns;
-    s->model.wall_max_ns += ns - ns / 11; /* after a step back it goes on, a tenth slower */
-    if (s->model.wall_ns > s->model.wall_max_ns) {
-        s->model.wall_max_ns = s->model.wall_ns;
-    }
 }
 
 uint64_t sim_below(struct sim *s, uint64_t n) {
@@ -148,8 +144,8 @@ static void writer_append(struct sim *s, struct writer *w) {
         w->may_miss[i] = model_may_miss(&s->model, w->keys[i]);
         w->index[i] = model_begin(&s->model, w->keys[i], o->is_delete ? 0 : o->version,
                                   (uint32_t)w->index[i], o->expires_at_s);
-        if (o->is_delete || w->index[i] > 1 || w->keys[i]->ever_count > 1 || s->cfg.stamped) {
-            s->replaced_seq = s->model.next_seq - 1;
+        if (w->keys[i]->ever_count > (o->is_delete ? 0u : 1u) || s->cfg.stamped) {
+            s->replaced[w->keys[i] - s->model.keys] = true;
         }
         o->version = 0;
         oc_batch_add(&w->batch, o);
@@ -180,7 +176,8 @@ static void writer_publish(struct sim *s, struct writer *w) {
             if (mw->seq > s->acked_seq) {
                 s->acked_seq = mw->seq;
             }
-            if (s->cfg.sync == OC_SYNC_ALWAYS && s->acked_seq > s->floor_seq) {
+            if ((s->cfg.sync == OC_SYNC_ALWAYS || s->stop_is_synced) &&
+                s->acked_seq > s->floor_seq) {
                 s->floor_seq = s->acked_seq;
             }
         }
@@ -196,25 +193,24 @@ static void writer_publish(struct sim *s, struct writer *w) {
 
 /* ---- running ---- */
 
-/* Before a tick or a start. */
-static void note_clock_step(struct sim *s) {
-    if (s->model.wall_max_ns > s->model.wall_ns + 5 * OC_NS_PER_S) {
-        model_correct_clock(&s->model);
-    }
-}
-
 static void tick(struct sim *s) {
     struct oc_objects_stats st;
     uint64_t acked = s->acked_seq, at = s->mono_ns;
 
-    note_clock_step(s);
     oc_objects_tick(s->store);
     oc_objects_stats(s->store, &st);
+    if (st.write_failures == 0 && !sim_disk_dead(s->disk)) {
+        s->model.followed_ns = s->model.stepped_ns;
+    }
     if (st.sync_failures != s->sync_failures) {
         s->sync_failures = st.sync_failures;
         s->sync_faults = true;
         s->tick_ns = 0;
         return;
+    }
+    if (s->stopping && !s->sync_faults && st.write_failures == 0 && !sim_disk_dead(s->disk)) {
+        s->stop_is_synced = true;
+        s->floor_seq = acked;
     }
     if (sim_disk_dead(s->disk) || s->cfg.sync != OC_SYNC_INTERVAL) {
         return;
@@ -347,7 +343,10 @@ static void step(struct sim *s) {
         if (sim_below(s, 2) == 0) {
             advance(s, sim_below(s, 5) * OC_NS_PER_S);
         } else {
-            s->model.wall_ns -= sim_below(s, 5) * OC_NS_PER_S;
+            uint64_t step_ns = sim_below(s, 5) * OC_NS_PER_S;
+
+            s->model.wall_ns -= step_ns;
+            s->model.stepped_ns += step_ns;
         }
     }
 }
@@ -412,7 +411,6 @@ static void faults(struct sim *s, bool on) {
 static bool start(struct sim *s) {
     struct oc_error err = {0};
 
-    note_clock_step(s);
     sim_scene_start(s);
     sim_unlinks_watch(s->disk, s->model.fault, sizeof s->model.fault);
     int r = oc_objects_open(&s->cfg, &s->store, &err);
@@ -517,6 +515,7 @@ static void end_life(struct sim *s, enum sim_ending end, struct sim_flip *flip) 
     struct oc_objects_stats st;
     oc_objects_stats(s->store, &st);
     s->evicted += st.evicted;
+    s->was_suspect = s->was_suspect || oc_seglog_suspects(&s->store->log);
     oc_objects_close(s->store, clean);
     s->store = NULL;
     sim_unlinks_watch(s->disk, s->model.fault, sizeof s->model.fault);
@@ -539,9 +538,6 @@ static void end_life(struct sim *s, enum sim_ending end, struct sim_flip *flip) 
     }
     faults(s, false);
     s->model.wall_ns += sim_below(s, 3) * OC_NS_PER_S;
-    if (s->model.wall_ns > s->model.wall_max_ns) {
-        s->model.wall_max_ns = s->model.wall_ns;
-    }
 }
 
 static void sim_free(struct sim *s) {
@@ -586,6 +582,12 @@ static void live(struct sim *s, enum sim_ending end) {
         sim_disk_die_at(s->disk, 1 + sim_below(s, 220));
     }
     for (uint64_t i = 0; i < steps && !sim_failed(s) && !sim_disk_dead(s->disk); i++) {
+        if (i == steps / 4 && (s->seed + s->life) % 5 == 0) {
+            sim_tell(s, "the stop begins");
+            s->stopping = true;
+            oc_objects_begin_stop(s->store);
+        }
+        s->was_suspect = s->was_suspect || oc_seglog_suspects(&s->store->log);
         step(s);
         if (!sim_failed(s)) {
             check_space(s);
@@ -643,8 +645,9 @@ static bool run(uint64_t seed, bool keeps, bool verbose, char *why, size_t why_l
         if (up) {
             sim_stamps_restarted(s, end);
             check_after(s, end, &flip);
-            s->acked_seq = s->floor_seq = s->replaced_seq = s->tick_ns = s->tick_seq = 0;
-            s->sync_faults = false;
+            s->acked_seq = s->floor_seq = s->tick_ns = s->tick_seq = 0;
+            s->sync_faults = s->was_suspect = s->stopping = s->stop_is_synced = false;
+            memset(s->replaced, 0, sizeof s->replaced);
             s->model.next_seq = 1;
         }
     }
@@ -654,7 +657,7 @@ static bool run(uint64_t seed, bool keeps, bool verbose, char *why, size_t why_l
     return ok;
 }
 
-/* By default most power losses empty the store, which would hide a faulty recovery. So each seed
+/* By default many power losses empty the store, which would hide a faulty recovery. So each seed
  * also runs with keep_outdated. */
 bool sim_run_seed(uint64_t seed, bool verbose, char *why, size_t why_len) {
     return run(seed, true, verbose, why, why_len) && run(seed, false, verbose, why, why_len);

@@ -13,7 +13,7 @@
 #define CLOCK_TIME_AT    64u
 #define CLOCK_TIME_BYTES 32u
 #define CLOCK_RUN_AT     160u
-#define CLOCK_RUN_BYTES  208u /* with all that follows it */
+#define CLOCK_RUN_BYTES  488u /* with all that follows it */
 #define CRASHES          4u
 
 bool sim_upgrades(const struct sim *s) {

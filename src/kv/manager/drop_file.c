@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "base/hash.h"
+#include "io/activity.h"
 
 #define SUFFIX ".new"
 
@@ -62,6 +63,7 @@ int oc_kv_drop_file_open(struct oc_kv_drop_file *f, const char *socket_path,
 
 /* These return 0 or an errno. */
 static int sync_and_close(int fd) {
+    oc_activity_check_sync();
     int errnum = fd < 0 || fsync(fd) != 0 ? errno : 0;
 
     if (fd >= 0) {

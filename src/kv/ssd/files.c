@@ -270,6 +270,7 @@ bool oc_kv_files_lack_state(const struct oc_kv_files *f) {
 }
 
 int oc_kv_files_save_state(const struct oc_kv_files *f, struct oc_span state) {
+    oc_activity_check_sync();
     OC_DEVICE_CALL();
     OC_CLEANUP(close_file) int fd = open_file(f, NEW_STATE, O_WRONLY | O_CREAT | O_TRUNC);
     int errnum = fd < 0 ? errno : write_all(fd, state, 0);
@@ -282,6 +283,7 @@ int oc_kv_files_save_state(const struct oc_kv_files *f, struct oc_span state) {
 }
 
 int oc_kv_files_delete_state(const struct oc_kv_files *f) {
+    oc_activity_check_sync();
     OC_DEVICE_CALL();
     return (unlinkat(f->fd, STATE, 0) != 0 && errno != ENOENT) || fsync(f->fd) != 0 ? errno : 0;
 }

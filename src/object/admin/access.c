@@ -72,6 +72,9 @@ static const struct rule rules[] = {
 };
 
 static unsigned needs_of(struct oc_span path) {
+    if (oc_span_equal(path, OC_SPAN_LIT("/ui/"))) {
+        return OPEN; /* a rule would open every path below it */
+    }
     for (size_t i = 0; i < OC_ARRAY_LEN(rules); i++) {
         struct oc_span known = oc_span(rules[i].path, rules[i].len);
 

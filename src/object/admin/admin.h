@@ -18,7 +18,7 @@ bool oc_svc_admin_peer_is_local(const char *peer);
 const struct oc_http_route *oc_svc_routes(size_t *ret_count);
 void oc_svc_not_found(struct oc_http *req, void *service);
 void oc_svc_observe(void *service, const struct oc_method *method, int code, uint64_t duration_ns,
-                    const char *peer);
+                    const char *peer, bool from_peer);
 
 /* ---- access.c: for oc_rpc_config, with cfg.auth ---- */
 int oc_svc_authorize(void *service, struct oc_span path, struct oc_span authorization,

@@ -80,17 +80,32 @@ static void put_node(struct oc_json *j, struct oc_svc *s, enum oc_svc_part part)
     oc_json_put(j, "}");
 }
 
-static void put_member(struct oc_json *j, const struct oc_ring_snapshot *view, uint32_t at,
-                       uint64_t owned, const struct oc_peer_count *count) {
+static const char *gossip_state(const struct oc_ring_member *m) {
     static const char *const states[] = {"active", "leaving", "joining", "joining"};
-    const struct oc_ring_member *m = &view->members[at];
-    const char *state = "left";
 
     if (!m->fresh) {
-        state = "down";
-    } else if ((size_t)m->state < OC_ARRAY_LEN(states)) {
-        state = states[m->state];
+        return "down";
     }
+    return (size_t)m->state < OC_ARRAY_LEN(states) ? states[m->state] : "left";
+}
+
+static const char *replica_state(const struct oc_report_member *m) {
+    if (m->health == OC_HEALTH_DOWN && m->presence == OC_PRESENCE_STOPPED) {
+        return "stopped";
+    }
+    if (m->health != OC_HEALTH_UP) {
+        return m->health == OC_HEALTH_DOWN ? "down" : "suspect";
+    }
+    if (m->role == OC_ROLE_DRAINING || m->presence >= OC_PRESENCE_STOPPING) {
+        return "leaving";
+    }
+    return m->role == OC_ROLE_JOINING ? "joining" : "active";
+}
+
+static void put_member(struct oc_json *j, const struct oc_ring_snapshot *view, uint32_t at,
+                       const char *state, uint64_t owned, const struct oc_peer_count *count) {
+    const struct oc_ring_member *m = &view->members[at];
+
     oc_json_string(j, "{\"id\":", m->id);
     oc_json_string(j, ",\"address\":", m->addr);
     oc_json_string(j, ",\"state\":", oc_span_str(state));
@@ -170,9 +185,10 @@ static int ring_copy_take(struct ring_copy *c, struct oc_svc *s) {
     return r;
 }
 
-static void put_ring(struct oc_json *j, const struct ring_copy *c, bool isolated) {
-    const struct oc_ring_snapshot *view = c->view;
-
+/* `report` has the same members as the view, or is NULL. */
+static void put_ring(struct oc_json *j, const struct ring_copy *c,
+                     const struct oc_ring_snapshot *view, const struct oc_report *report,
+                     bool isolated) {
     oc_json_bool(j, ",\"cluster\":{\"isolated\":", isolated);
     if (j->r == 0) { /* a text: numbers of 64 bits are none in JavaScript */
         j->r = oc_buf_printf(&j->buf, ",\"epoch\":\"%016" PRIx64 "\"", view->epoch);
@@ -185,14 +201,80 @@ static void put_ring(struct oc_json *j, const struct ring_copy *c, bool isolated
             break; /* `members` says how many there are */
         }
         oc_json_put(j, i == 0 ? "" : ",");
-        put_member(j, view, i, c->owned[i], &c->counts[i]);
+        const char *state =
+            report != NULL ? replica_state(&report->members[i]) : gossip_state(&view->members[i]);
+
+        put_member(j, view, i, state, c->owned[i], &c->counts[i]);
     }
     oc_json_put(j, "]");
     put_cells(j, c->cells);
     oc_json_put(j, "}");
 }
 
-static void put_cluster(struct oc_json *j, struct oc_svc *s, bool isolated) {
+/* Gives the view the members of the report, and the tokens of those that own keys. */
+static void fill_view(const struct oc_report *report, struct oc_ring_snapshot *view,
+                      struct oc_ring_member *members, struct oc_ring_slot *slots,
+                      uint32_t *places) {
+    const struct oc_layout *l = report->layout;
+
+    for (uint32_t i = 0; i < report->count; i++) {
+        const struct oc_report_member *m = &report->members[i];
+
+        members[i] = (struct oc_ring_member){
+            .id = m->seat->id,
+            .addr = m->seat->addr,
+            .token_count = (uint32_t)(m->seat->tokens.len / sizeof(uint32_t)),
+            .routed = m->role != OC_ROLE_JOINING && m->health != OC_HEALTH_DOWN};
+        if (oc_span_equal(m->seat->id, report->node_id)) {
+            view->self = i;
+        }
+    }
+    view->members = members;
+    view->member_count = report->count;
+    for (uint32_t i = 0; i < l->count; i++) {
+        places[i] = oc_ring_member_find(view, l->members[i].seat->id);
+        OC_CHECK(places[i] != OC_RING_NOBODY);
+    }
+    for (const struct oc_token_slot *t = l->tokens->slots; t < l->tokens->slots + l->tokens->count;
+         t++) {
+        if (l->members[t->member].role != OC_ROLE_JOINING) {
+            slots[view->slot_count++] =
+                (struct oc_ring_slot){.token = t->token, .member = places[t->member]};
+        }
+    }
+    view->slots = slots;
+}
+
+/* With replication the member table decides who owns and who is down, whatever gossip says. */
+static int put_table(struct oc_json *j, struct oc_svc *s, const struct oc_report *report,
+                     uint64_t epoch, bool isolated) {
+    struct oc_ring_snapshot view = {
+        .epoch = epoch, .replication = report->factor, .self = OC_RING_NOBODY};
+    size_t room = report->count + 1u;
+    struct oc_ring_member *members = calloc(room, sizeof *members);
+    struct oc_ring_slot *slots = calloc(report->layout->tokens->count + 1u, sizeof *slots);
+    uint32_t *places = calloc(room, sizeof *places);
+    struct ring_copy c = {.owned = calloc(room, sizeof *c.owned),
+                          .counts = calloc(room, sizeof *c.counts)};
+    int r = OC_E_EXHAUSTED;
+
+    if (members != NULL && slots != NULL && places != NULL && c.owned != NULL && c.counts != NULL) {
+        fill_view(report, &view, members, slots, places);
+        r = oc_ui_ring_sums(&view, c.owned, c.cells);
+    }
+    if (r == 0) {
+        oc_peer_board_read(&s->board, &view, oc_clock_now(oc_clock_real()).mono_ns, c.counts);
+        put_ring(j, &c, &view, report, isolated);
+    }
+    ring_copy_done(&c);
+    free(members);
+    free(slots);
+    free(places);
+    return r;
+}
+
+static void put_cluster(struct oc_json *j, struct oc_svc *s, const struct oc_report *report,
+                        bool isolated) {
     struct ring_copy c;
 
     if (!s->cluster) {
@@ -200,12 +282,15 @@ static void put_cluster(struct oc_json *j, struct oc_svc *s, bool isolated) {
         return;
     }
     int r = ring_copy_take(&c, s);
-    j->r = j->r == 0 ? r : j->r;
+
     if (r == 0 && c.view == NULL) {
         oc_json_put(j, ",\"cluster\":{\"nodes\":[],\"cells\":[]}");
+    } else if (r == 0 && report->mode == OC_REPORT_ON && report->layout->self != OC_NO_MEMBER) {
+        r = put_table(j, s, report, c.view->epoch, isolated);
     } else if (r == 0) {
-        put_ring(j, &c, isolated);
+        put_ring(j, &c, c.view, NULL, isolated);
     }
+    j->r = j->r == 0 ? r : j->r;
     ring_copy_done(&c);
 }
 
@@ -231,31 +316,30 @@ static void put_votes(struct oc_json *j, const struct oc_report *report) {
 }
 
 /* Lists only the members that need attention, as many as fit. */
-static void put_replication(struct oc_json *j, struct oc_svc *s) {
-    OC_CLEANUP(oc_report_done) struct oc_report report = {0};
-    int r = oc_report_take(s, &report);
+static void put_replication(struct oc_json *j, const struct oc_report *report) {
     const char *comma = "";
 
-    j->r = j->r == 0 ? r : j->r;
-    oc_json_string(j, ",\"refusal\":", oc_span_str(report.refusal));
-    if (report.layout == NULL) {
+    oc_json_string(j, ",\"refusal\":", oc_span_str(report->refusal));
+    if (report->layout == NULL) {
         oc_json_put(j, ",\"replication\":null");
         return;
     }
-    oc_json_bool(j, ",\"replication\":{\"fallback\":", report.mode == OC_REPORT_FALLBACK);
-    oc_json_number(j, ",\"factor\":", report.factor);
-    oc_json_number(j, ",\"nextFactor\":", report.next_factor);
-    oc_json_number(j, ",\"underReplicatedPpm\":", report.under_replicated_ppm);
-    oc_json_number(j, ",\"unavailablePpm\":", report.unavailable_ppm);
-    oc_json_number(j, ",\"hints\":", report.status.hints);
-    oc_json_number(j, ",\"copyDone\":", report.copy_done);
-    oc_json_number(j, ",\"copyTotal\":", report.copy_total);
-    oc_json_number(j, ",\"bytesSent\":", report.status.bytes_pushed);
-    oc_json_number(j, ",\"members\":", report.count);
-    put_votes(j, &report);
+    oc_json_bool(j, ",\"replication\":{\"fallback\":", report->mode == OC_REPORT_FALLBACK);
+    oc_json_number(j, ",\"factor\":", report->factor);
+    oc_json_number(j, ",\"nextFactor\":", report->next_factor);
+    oc_json_number(j, ",\"underReplicatedPpm\":", report->under_replicated_ppm);
+    oc_json_number(j, ",\"unavailablePpm\":", report->unavailable_ppm);
+    oc_json_number(j, ",\"ownerlessPpm\":",
+                   report->mode == OC_REPORT_ON ? oc_report_ownerless_ppm(report) : 0);
+    oc_json_number(j, ",\"hints\":", report->status.hints);
+    oc_json_number(j, ",\"copyDone\":", report->copy_done);
+    oc_json_number(j, ",\"copyTotal\":", report->copy_total);
+    oc_json_number(j, ",\"bytesSent\":", report->status.bytes_pushed);
+    oc_json_number(j, ",\"members\":", report->count);
+    put_votes(j, report);
     oc_json_put(j, ",\"notable\":[");
-    for (uint32_t i = 0; i < report.count && j->buf.len < REPLICAS_BYTES; i++) {
-        const struct oc_report_member *m = &report.members[i];
+    for (uint32_t i = 0; i < report->count && j->buf.len < REPLICAS_BYTES; i++) {
+        const struct oc_report_member *m = &report->members[i];
 
         if (is_ordinary(m)) {
             continue;
@@ -301,14 +385,15 @@ static void put_history(struct oc_json *j, struct oc_ui *ui) {
 
 void oc_ui_data(struct oc_http *req, void *service) {
     struct oc_svc *s = (struct oc_svc *)service;
-    struct oc_json j = {0};
+    OC_CLEANUP(oc_report_done) struct oc_report report = {0};
+    struct oc_json j = {.r = oc_report_take(s, &report)};
     bool isolated;
 
     oc_buf_init(&j.buf, DATA_BYTES);
     enum oc_svc_part part = oc_svc_part(s, &isolated);
     put_node(&j, s, part);
-    put_replication(&j, s);
-    put_cluster(&j, s, isolated);
+    put_replication(&j, &report);
+    put_cluster(&j, s, &report, isolated);
     put_history(&j, s->ui);
     if (j.r == 0) {
         oc_ui_reply(req, "application/json", oc_buf_span(&j.buf));

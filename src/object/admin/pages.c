@@ -110,11 +110,26 @@ static void ready_for_restart(struct oc_http *req, void *service) {
     answer_probe(req, service, OC_PROBE_RESTART);
 }
 
+static int write_refusals(struct oc_svc *s, struct oc_buf *page) {
+    static const char name[] = "ocache_resp_unsupported_total";
+    struct oc_refusal one;
+    int r = oc_buf_printf(page,
+                          "# HELP %s Redis commands that were refused because they, or their "
+                          "options or scripts, are not supported.\n# TYPE %s counter\n",
+                          name, name);
+
+    for (unsigned i = 0; r >= 0 && oc_svc_refusal_at(s, i, &one); i++) {
+        r = oc_buf_printf(page, "%s{command=\"%s\"} %" PRIu64 "\n", name, one.name, one.count);
+    }
+    return r < 0 ? r : 0;
+}
+
 static int write_metrics(void *service, struct oc_buf *page) {
     struct oc_svc *s = (struct oc_svc *)service;
     uint64_t now_ns = oc_clock_now(oc_clock_real()).mono_ns;
     int r = oc_metrics_write(s->metrics, page);
 
+    r = r != 0 ? r : write_refusals(s, page);
     return r != 0 ? r : oc_peer_board_write(&s->board, now_ns, page);
 }
 
@@ -151,6 +166,7 @@ static const struct oc_http_route routes[] = {
     {.path = "/ready/restart", .handle = ready_for_restart},
     {.path = "/metrics", .handle = metrics},
     {.path = "/ui", .handle = oc_ui_page},
+    {.path = "/ui/", .handle = oc_ui_redirect},
     {.path = "/ui/page.css", .handle = oc_ui_style},
     {.path = "/ui/page.js", .handle = oc_ui_script},
     {.path = "/ui/data", .handle = oc_ui_data},
@@ -172,12 +188,12 @@ const struct oc_http_route *oc_svc_routes(size_t *ret_count) {
 }
 
 void oc_svc_observe(void *service, const struct oc_method *method, int code, uint64_t duration_ns,
-                    const char *peer) {
+                    const char *peer, bool from_peer) {
     struct oc_svc *s = (struct oc_svc *)service;
     int index = oc_svc_method_index(s, method);
 
     if (index >= 0) {
-        oc_svc_count_call(s, (enum oc_svc_method)index, code, duration_ns);
+        oc_svc_count_call(s, (enum oc_svc_method)index, code, duration_ns, from_peer);
     }
     if (s->cfg.on_call != NULL) {
         s->cfg.on_call(s->cfg.on_call_user, method, peer, code, duration_ns);

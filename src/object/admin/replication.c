@@ -50,8 +50,8 @@ static uint64_t range_end(const struct oc_token_table *t, uint32_t i) {
     return i + 1 < t->count ? t->slots[i + 1].token : RING_SIZE + t->slots[0].token;
 }
 
-/* The share whose owners are all down. */
-static uint64_t measure_ownerless(const struct oc_layout *l) {
+uint32_t oc_report_ownerless_ppm(const struct oc_report *report) {
+    const struct oc_layout *l = report->layout;
     uint64_t hashes = 0;
 
     for (uint32_t i = 0; !l->all_up && i < l->tokens->count; i++) {
@@ -62,7 +62,7 @@ static uint64_t measure_ownerless(const struct oc_layout *l) {
             hashes += range_end(l->tokens, i) - plan.hash;
         }
     }
-    return to_ppm(hashes);
+    return (uint32_t)to_ppm(hashes);
 }
 
 static uint64_t measure_under_replicated(const struct oc_layout *l) {
@@ -288,7 +288,7 @@ void *oc_report_encode(const struct oc_report *report, size_t *ret_len) {
         (void)put_member(&w, &report->members[i]); /* the size is known */
     }
     if (report->mode == OC_REPORT_ON) {
-        oc_pb_put_uint64(&w, OWNERLESS_FIELD, measure_ownerless(report->layout));
+        oc_pb_put_uint64(&w, OWNERLESS_FIELD, oc_report_ownerless_ppm(report));
     }
     oc_pb_put_bytes_opt(&w, REFUSAL_FIELD, refusal);
     oc_pb_put_bytes_opt(&w, RECOVERY_FIELD, recovery);

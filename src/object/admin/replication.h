@@ -44,6 +44,8 @@ enum oc_report_mode oc_report_mode(const struct oc_svc *s);
 /* OC_E_EXHAUSTED. Call oc_report_done in either case. */
 int oc_report_take(struct oc_svc *s, struct oc_report *ret);
 void oc_report_done(struct oc_report *report);
+/* Millionths of the ring whose owners are all down. With a member down, it plans every token. */
+uint32_t oc_report_ownerless_ppm(const struct oc_report *report);
 /* As ocache.v1.Replication; the caller frees it. NULL when out of memory. */
 void *oc_report_encode(const struct oc_report *report, size_t *ret_len);
 

@@ -128,14 +128,17 @@ static uint64_t sum_of(struct oc_metrics *m, enum oc_svc_metric which, unsigned 
 }
 
 static void totals(struct oc_svc *s, uint64_t ret[OC_UI_COUNTS]) {
-    enum { FAILED = 3 }; /* of the label `status` */
+    enum { SUCCEEDED, FAILED }; /* of the label `result` */
     struct oc_metrics *m = s->metrics;
 
     memset(ret, 0, OC_UI_COUNTS * sizeof ret[0]);
-    for (unsigned method = 0; method < OC_SVC_METHODS; method++) {
-        ret[OC_UI_CALLS] += sum_of(m, OC_SVC_X_rpc_duration, method, 0);
-        ret[OC_UI_ERRORS] += sum_of(m, OC_SVC_X_rpc_requests, method, FAILED);
+    uint64_t failed = sum_of(m, OC_SVC_X_client_calls, FAILED, 0);
+
+    ret[OC_UI_CALLS] = sum_of(m, OC_SVC_X_client_calls, SUCCEEDED, 0) + failed;
+    for (unsigned command = 0; command < oc_svc_by_command.count; command++) {
+        ret[OC_UI_CALLS] += sum_of(m, OC_SVC_X_resp_commands, command, 0);
     }
+    ret[OC_UI_ERRORS] = failed + sum_of(m, OC_SVC_X_resp_errors, 0, 0);
     ret[OC_UI_HITS] = sum_of(m, OC_SVC_X_hits, 0, 0);
     ret[OC_UI_MISSES] = sum_of(m, OC_SVC_X_misses, 0, 0);
     ret[OC_UI_UPLOADED] = sum_of(m, OC_SVC_X_stream_bytes, 0, 0);

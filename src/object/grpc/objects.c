@@ -130,7 +130,7 @@ static int take_bytes(void *user, struct oc_span piece) {
     c->upload.chunk_left -= piece.len;
     if (c->upload.in.message_left == 0 && oc_call_is_last_piece(c->call) &&
         oc_op_try_store(&c->op, piece)) {
-        return OC_E_CANCELLED;
+        return c->op.over ? OC_E_CANCELLED : 0;
     }
     c->upload.blocked = !oc_op_write(&c->op, piece, c->upload.chunk_left);
     return c->op.over ? OC_E_CANCELLED : 0;

@@ -336,7 +336,11 @@ int oc_svc_http_status(int code, struct oc_span text) {
         return 401;
     case OC_E_EXHAUSTED:
         /* The text may come from the key's owner. A retry of this one cannot succeed. */
-        return oc_span_starts_with(text, OC_SPAN_LIT(OC_SVC_TOO_LARGE)) ? 413 : 429;
+        if (oc_span_starts_with(text, OC_SPAN_LIT(OC_SVC_TOO_LARGE)) ||
+            oc_span_starts_with(text, OC_SPAN_LIT(OC_SVC_NEVER_FITS))) {
+            return 413;
+        }
+        return 429;
     case OC_E_UNIMPLEMENTED:
         return 501;
     case OC_E_UNAVAILABLE:

@@ -391,6 +391,10 @@ static void piece(struct oc_call *call, struct oc_span bytes) {
     }
 }
 
+static void announced(struct oc_call *call, uint64_t len) {
+    oc_svc_http_put_announced(oc_svc_http_of(call), len);
+}
+
 static void half_closed(struct oc_call *call) {
     struct oc_svc_http *h = oc_svc_http_of(call);
 
@@ -408,6 +412,7 @@ static void half_closed(struct oc_call *call) {
 const struct oc_http_calls oc_svc_http_calls = {
     .start = start,
     .piece = piece,
+    .announced = announced,
     .half_closed = half_closed,
     .finish = oc_svc_http_finish,
     .writable = oc_svc_http_writable,

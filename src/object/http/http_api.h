@@ -91,6 +91,7 @@ void oc_svc_http_take_ttl(struct oc_svc_http *h, int64_t ttl_seconds);
 
 /* http_put.c */
 void oc_svc_http_put(struct oc_svc_http *h);
+void oc_svc_http_put_announced(struct oc_svc_http *h, uint64_t len);
 void oc_svc_http_put_piece(struct oc_svc_http *h, struct oc_span bytes);
 void oc_svc_http_put_end(struct oc_svc_http *h);
 /* For the sink. */

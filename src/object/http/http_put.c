@@ -1,4 +1,5 @@
 /* Bodies of puts: raw bytes as they are, or the JSON's value as it is decoded. */
+#include "base/minmax.h"
 #include "base/parse.h"
 #include "object/http/http_api.h"
 
@@ -9,6 +10,10 @@
 
 /* What a JSON put may have besides the base64 of its value, before its length counts against it. */
 #define JSON_SLACK_BYTES ((uint64_t)64 << 10)
+
+/* A chunk of this size is checked against the limits before its bytes arrive. */
+#define LARGE_CHUNK_BYTES ((uint64_t)1 << 20)
+#define JSON_TOO_LARGE    "received message larger than max (128 MiB); put it as raw bytes"
 
 static int feed_data(void *user, struct oc_span piece) {
     struct oc_svc_http *h = (struct oc_svc_http *)user;
@@ -59,6 +64,14 @@ static struct oc_op_meta meta_of(const struct oc_svc_http *h) {
 void oc_svc_http_put(struct oc_svc_http *h) {
     struct oc_svc_worker *w = oc_svc_worker_of(h->call);
 
+    /* Its sender has most likely forgotten the body, and would empty the value. */
+    if (oc_svc_http_is(h, "PUT") && oc_http_call_lacks_length(h->call)) {
+        h->error_status = 411;
+        oc_svc_refuse(w, h->call, OC_E_INVALID,
+                      "a PUT needs Content-Length or chunks; send Content-Length: 0 to store an "
+                      "empty value");
+        return;
+    }
     if (h->kind == OC_SVC_HTTP_PUT_JSON) {
         h->json = oc_arena_alloc(oc_call_arena(h->call), sizeof *h->json);
         if (h->json == NULL) {
@@ -81,6 +94,15 @@ void oc_svc_http_put(struct oc_svc_http *h) {
     }
 }
 
+void oc_svc_http_put_announced(struct oc_svc_http *h, uint64_t len) {
+    if (h->kind == OC_SVC_HTTP_PUT_RAW && len > LARGE_CHUNK_BYTES) {
+        h->blocked = !oc_op_write(&h->op, OC_SPAN_LIT(""), oc_min(len, INT64_MAX));
+    } else if (h->kind == OC_SVC_HTTP_PUT_JSON && len > JSON_BODY_MAX) {
+        h->error_status = 413;
+        fail(h, OC_E_EXHAUSTED, JSON_TOO_LARGE);
+    }
+}
+
 void oc_svc_http_put_piece(struct oc_svc_http *h, struct oc_span bytes) {
     if (h->kind == OC_SVC_HTTP_PUT_RAW) {
         (void)feed_data(h, bytes); /* what it refuses was answered */
@@ -88,8 +110,8 @@ void oc_svc_http_put_piece(struct oc_svc_http *h, struct oc_span bytes) {
         int r = h->body > JSON_BODY_MAX ? OC_E_EXHAUSTED : oc_http_json_feed(h->json, bytes);
 
         if (r == OC_E_EXHAUSTED || h->json->data_len > JSON_VALUE_MAX) {
-            fail(h, OC_E_EXHAUSTED,
-                 "received message larger than max (128 MiB); put it as raw bytes");
+            h->error_status = 413;
+            fail(h, OC_E_EXHAUSTED, JSON_TOO_LARGE);
         } else if (r == OC_E_INVALID) {
             fail(h, OC_E_INVALID, h->json->err.msg);
         }

@@ -1,7 +1,7 @@
 /* The worker's batch: writes that became complete during a loop turn go out together at its end, in
  * one append; their calls are answered after it. When a write is to be durable first (-sync always)
  * the batch is committed by a mover, one at a time, and the next one collects meanwhile: group
- * commit. */
+ * commit. In the other modes, a write that needs a sync waits apart, and later batches go on. */
 #include <stdlib.h>
 
 #include "object/local/write.h"
@@ -11,6 +11,9 @@
  * the device, with a sync, and a store that is out of what it could reclaim says so at once. */
 #define SPACE_WAIT_NS  (60 * OC_NS_PER_S)
 #define SPACE_RETRY_MS 5
+#define SYNC_WAIT_NS   (60 * OC_NS_PER_S)
+#define SYNC_LOOK_MS   1000
+#define STALLED        "timed out waiting for a stalled fsync: check the disk"
 
 static_assert((int)OC_IF_ABSENT == OC_WRITE_IF_ABSENT && (int)OC_IF_VERSION == OC_WRITE_IF_VERSION,
               "the conditions are cast");
@@ -20,6 +23,12 @@ struct oc_svc_commit {
     struct oc_batch batch;
     struct oc_list writes; /* struct oc_svc_write.link, those of the batch */
     struct oc_svc_task task;
+    /* Unconfirmed writes: those that `confirm_task` is for, and those that wait for the next. */
+    struct oc_list confirming, unconfirmed;
+    struct oc_svc_task confirm_task;
+    struct oc_timer confirm_timer; /* runs with the task */
+    bool confirm_runs;
+    int confirm_result;
 };
 
 /* ---- waiting for space ---- */
@@ -80,7 +89,31 @@ void oc_svc_write_give_up(struct oc_svc_write *op, int code) {
         return;
     }
     oc_svc_count_error(op->w->svc, op->caller->method);
-    oc_svc_write_fail(op, code, "timed out waiting for a stalled fsync: check the disk");
+    oc_svc_write_fail(op, code, STALLED);
+}
+
+/* The outcome of such a write is unknown. */
+static void give_up_late(struct oc_svc_worker *w, struct oc_list *writes) {
+    while (!oc_list_empty(writes)) {
+        struct oc_svc_write *op = OC_CONTAINER(writes->next, struct oc_svc_write, link);
+
+        if (oc_loop_now(w->loop).mono_ns - op->unconfirmed_ns < SYNC_WAIT_NS) {
+            return;
+        }
+        oc_list_remove(&op->link);
+        op->committing = false;
+        if (op->caller != NULL) {
+            oc_svc_count_error(w->svc, op->caller->method);
+        }
+        oc_svc_write_fail(op, OC_E_UNAVAILABLE, STALLED);
+    }
+}
+
+static void look_at_unconfirmed(struct oc_timer *timer) {
+    struct oc_svc_commit *c = OC_CONTAINER(timer, struct oc_svc_commit, confirm_timer);
+
+    give_up_late(c->w, &c->confirming);
+    give_up_late(c->w, &c->unconfirmed);
 }
 
 int oc_svc_commit_init(struct oc_svc_worker *w) {
@@ -91,7 +124,11 @@ int oc_svc_commit_init(struct oc_svc_worker *w) {
     w->commit->w = w;
     oc_list_init(&w->commit->writes);
     oc_list_init(&w->commit->task.link);
+    oc_list_init(&w->commit->confirming);
+    oc_list_init(&w->commit->unconfirmed);
+    oc_list_init(&w->commit->confirm_task.link);
     oc_list_init(&w->full);
+    oc_timer_init(&w->commit->confirm_timer, w->loop, look_at_unconfirmed);
     oc_timer_init(&w->full_timer, w->loop, retry_full);
     return 0;
 }
@@ -99,6 +136,9 @@ int oc_svc_commit_init(struct oc_svc_worker *w) {
 void oc_svc_commit_done(struct oc_svc_worker *w) {
     OC_CHECK(!w->commit_runs && oc_list_empty(&w->pending) && oc_list_empty(&w->full));
     oc_timer_done(&w->full_timer);
+    if (w->commit != NULL) {
+        oc_timer_done(&w->commit->confirm_timer);
+    }
     free(OC_TAKE(w->commit));
 }
 
@@ -158,6 +198,62 @@ static void answer(struct oc_svc_write *op) {
     oc_op_end(caller, &result);
 }
 
+/* ---- waiting for a sync ---- */
+
+static struct oc_svc_commit *confirmer_of(struct oc_job *job) {
+    return OC_CONTAINER(OC_CONTAINER(job, struct oc_svc_task, job), struct oc_svc_commit,
+                        confirm_task);
+}
+
+static void run_confirm(struct oc_job *job) {
+    struct oc_svc_commit *c = confirmer_of(job);
+
+    c->confirm_result = oc_objects_confirm(c->w->svc->cfg.objects);
+}
+
+static void confirm_done(struct oc_job *job);
+
+static void confirm_next(struct oc_svc_commit *c) {
+    if (c->confirm_runs || oc_list_empty(&c->unconfirmed)) {
+        return;
+    }
+    while (!oc_list_empty(&c->unconfirmed)) {
+        oc_list_push_back(&c->confirming, oc_list_pop_front(&c->unconfirmed));
+    }
+    c->confirm_runs = true;
+    c->w->live++; /* the task may outlast its writes */
+    (void)OC_COUNT(oc_timer_start(&c->confirm_timer, SYNC_LOOK_MS, SYNC_LOOK_MS) == 0);
+    c->confirm_task.job.run = run_confirm;
+    c->confirm_task.job.done = confirm_done;
+    oc_svc_submit(c->w, c->w->svc->commit_movers, &c->confirm_task);
+}
+
+static void confirm_done(struct oc_job *job) {
+    struct oc_svc_commit *c = confirmer_of(job);
+    struct oc_list *first;
+
+    while ((first = oc_list_pop_front(&c->confirming)) != NULL) {
+        struct oc_svc_write *op = OC_CONTAINER(first, struct oc_svc_write, link);
+
+        op->write.result = c->confirm_result;
+        op->committing = false;
+        answer(op);
+    }
+    oc_timer_stop(&c->confirm_timer);
+    c->confirm_runs = false;
+    c->w->live--;
+    confirm_next(c);
+}
+
+/* It counts as being committed meanwhile. Its call's limits and buffers limit the list. */
+static void await_confirmation(struct oc_svc_write *op) {
+    op->committing = true;
+    op->unconfirmed_ns = oc_loop_now(op->w->loop).mono_ns;
+    oc_list_push_back(&op->w->commit->unconfirmed, &op->link);
+}
+
+/* ---- committing ---- */
+
 /* Answering a call may end others of the same connection; those in the batch are still marked as
  * being committed then and are only released here. */
 static void answer_all(struct oc_svc_commit *c) {
@@ -170,6 +266,10 @@ static void answer_all(struct oc_svc_commit *c) {
     while ((first = oc_list_pop_front(&c->writes)) != NULL) {
         struct oc_svc_write *op = OC_CONTAINER(first, struct oc_svc_write, link);
 
+        if (op->write.unconfirmed) {
+            await_confirmation(op);
+            continue;
+        }
         if (op->write.contended && op->caller != NULL) {
             op->committing = false;
             oc_svc_commit_add(op);
@@ -189,6 +289,7 @@ static void answer_all(struct oc_svc_commit *c) {
         op->committing = false;
         answer(op);
     }
+    confirm_next(c);
 }
 
 static void run_commit(struct oc_job *job) {
@@ -214,16 +315,14 @@ void oc_svc_commit_turn(struct oc_svc_worker *w) {
         return;
     }
     w->commit_runs = true;
-    if (w->svc->commit_movers != NULL) {
-        take_batch(c);
-        c->task.job.run = run_commit;
-        c->task.job.done = commit_done;
-        oc_svc_submit(w, w->svc->commit_movers, &c->task);
-        return;
-    }
     while (!oc_list_empty(&w->pending)) {
         take_batch(c);
-        (void)oc_objects_commit(w->svc->cfg.objects, &c->batch); /* each write has its result */
+        if (!oc_objects_try_commit(w->svc->cfg.objects, &c->batch)) {
+            c->task.job.run = run_commit;
+            c->task.job.done = commit_done;
+            oc_svc_submit(w, w->svc->commit_movers, &c->task);
+            return;
+        }
         answer_all(c);
     }
     w->commit_runs = false;
@@ -250,23 +349,29 @@ bool oc_svc_commit_alone(struct oc_svc_write *op, struct oc_span value) {
     struct oc_batch batch;
 
     /* It must not block, nor overtake a write that came before it. */
-    if (s->commit_movers != NULL || op->w->commit_runs || !oc_list_empty(&op->w->pending) ||
-        !oc_list_empty(&op->w->full)) {
+    if (op->w->commit_runs || !oc_list_empty(&op->w->pending) || !oc_list_empty(&op->w->full)) {
         return false;
     }
     apply_meta(op);
     op->write.value = (struct oc_slice){.p = value.p, .len = value.len};
     oc_batch_init(&batch);
     oc_batch_add(&batch, &op->write);
-    (void)oc_objects_commit(s->cfg.objects, &batch); /* the write has its result */
-    if (s->cfg.wrote != NULL) {
+    bool committed = oc_objects_try_commit(s->cfg.objects, &batch);
+
+    if (committed && s->cfg.wrote != NULL) {
         s->cfg.wrote(s->cfg.wrote_arg);
     }
-    if (op->write.result == OC_AGAIN) {
+    if (!committed || op->write.result == OC_AGAIN) {
         op->write.value = (struct oc_slice){0};
         return false;
     }
-    answer(op);
+    if (op->write.unconfirmed) {
+        op->write.value.p = NULL; /* only its length is needed */
+        await_confirmation(op);
+        confirm_next(op->w->commit);
+    } else {
+        answer(op);
+    }
     return true;
 }
 

@@ -1,7 +1,10 @@
 /* DeletePrefix: a walk over the keys, batch by batch, on a mover. A batch is some keys of the
  * listing, whose deletions go out in one append; between two batches the call comes back to its
  * worker, where a cancellation is noticed, and others have their turn on the mover. So a deletion
- * of millions of keys keeps no lock and no thread for longer than one batch takes. */
+ * of millions of keys keeps no lock and no thread for longer than one batch takes.
+ *
+ * A standalone node that deletes all of its many keys clears the store first. The walk then finds
+ * only what was written meanwhile. */
 #include <stdlib.h>
 
 #include "object/local/local.h"
@@ -24,6 +27,8 @@ struct oc_svc_sweep {
     struct oc_span prefix, after;
     struct oc_share share;  /* only these keys are counted */
     struct oc_block *block; /* the keys of a batch */
+    enum { SWEEP_TO_CLEAR, SWEEP_CLEARING, SWEEP_WALKING } stage;
+    struct oc_clearing *clearing;
     struct oc_write writes[BATCH_KEYS];
     bool counted[BATCH_KEYS];
     unsigned count;
@@ -114,6 +119,25 @@ static int sweep(struct oc_svc_sweep *op) {
     return r;
 }
 
+static int clear(struct oc_svc_sweep *op) {
+    struct oc_svc *s = op->w->svc;
+    uint64_t removed = 0;
+
+    op->more = true;
+    if (op->stage == SWEEP_TO_CLEAR) {
+        op->stage = SWEEP_CLEARING;
+        return oc_clearing_begin(s->cfg.objects, &op->clearing);
+    }
+    if (!oc_clearing_next(op->clearing, &removed)) {
+        op->stage = SWEEP_WALKING;
+    }
+    op->deleted += removed;
+    if (s->cfg.wrote != NULL) {
+        s->cfg.wrote(s->cfg.wrote_arg);
+    }
+    return 0;
+}
+
 /* ---- the call ---- */
 
 static struct oc_svc_sweep *sweep_of(struct oc_job *job) {
@@ -132,6 +156,7 @@ static void release(struct oc_svc_sweep *op) {
         return; /* freed when it comes back */
     }
     oc_timer_done(&op->again);
+    oc_clearing_free(op->clearing);
     oc_ref_put(oc_share_ref(&op->share));
     if (op->block != NULL) {
         oc_block_put(OC_TAKE(op->block));
@@ -151,7 +176,7 @@ static void fail(struct oc_svc_sweep *op, int code) {
 static void run_sweep(struct oc_job *job) {
     struct oc_svc_sweep *op = sweep_of(job);
 
-    op->result = sweep(op);
+    op->result = op->stage == SWEEP_WALKING ? sweep(op) : clear(op);
 }
 
 static void sweep_done(struct oc_job *job);
@@ -270,6 +295,11 @@ void oc_local_delete_prefix(struct oc_op *caller, const struct oc_op_prefix *wha
     }
     op->dry_run = what->dry_run;
     op->share = what->share;
+    op->stage = SWEEP_WALKING;
+    if (prefix.len == 0 && !op->dry_run && !w->svc->cluster &&
+        oc_objects_clearing_pays(w->svc->cfg.objects)) {
+        op->stage = SWEEP_TO_CLEAR;
+    }
     oc_ref_get(oc_share_ref(&op->share));
     op->caller = caller;
     oc_op_attach(caller, &driver, op);

@@ -339,7 +339,8 @@ static bool admit(struct oc_svc_write *op, uint64_t len, bool ask_store) {
         return false;
     }
     if (ask_store && !oc_objects_fits(cfg->objects, len)) {
-        oc_svc_write_fail(op, OC_E_EXHAUSTED, NULL);
+        oc_svc_write_fail(op, OC_E_EXHAUSTED,
+                          oc_objects_could_fit(cfg->objects, len) ? NULL : OC_SVC_NEVER_FITS);
         return false;
     }
     return true;
@@ -363,6 +364,10 @@ static bool write_bytes(void *state, struct oc_span bytes, uint64_t more) {
     uint64_t coming = bytes.len + more, len = oc_svc_write_len(op) + coming;
     int r = 0;
 
+    if (op->committing) { /* store_whole has taken the value, and waits for a sync */
+        (void)OC_COUNT(coming == 0);
+        return true;
+    }
     if (op->expected == 0) {
         op->first_expected = len;
     }
@@ -398,6 +403,9 @@ static void finish(void *state, const struct oc_op_meta *meta) {
     struct oc_svc_write *op = (struct oc_svc_write *)state;
 
     OC_CHECK(op->write.key.len > 0 && (op->kept || !op->half_closed));
+    if (op->committing) { /* by store_whole */
+        return;
+    }
     if (meta != NULL) {
         op->meta = *meta;
     }

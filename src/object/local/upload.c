@@ -8,7 +8,7 @@
 
 #define CHUNKS_AT_WORK (OC_SVC_CHUNKS_AHEAD / 2)
 #define NEEDS_LENGTH                                                                               \
-    "storage capacity exceeded: uploads of unknown length may use the free space and an eighth "   \
+    "storage capacity exceeded: uploads of unknown length may use the free space and a part "      \
     "of the cache; send the length first, as Content-Length or as the gRPC metadata x-value-bytes"
 
 static void start(struct oc_svc_write *op);
@@ -74,6 +74,9 @@ static void chunks_done(struct oc_job *job) {
     op->task_runs = false;
     if (op->caller == NULL) {
         oc_svc_write_release(op);
+    } else if ((op->task_result == OC_E_RANGE || op->task_result == OC_E_EXHAUSTED) &&
+               !oc_objects_could_fit(op->w->svc->cfg.objects, op->flushed)) {
+        oc_svc_write_fail(op, OC_E_EXHAUSTED, OC_SVC_NEVER_FITS);
     } else if (op->task_result == OC_E_RANGE) {
         oc_svc_write_fail(op, OC_E_EXHAUSTED, NEEDS_LENGTH);
     } else if (op->task_result != 0) {

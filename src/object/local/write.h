@@ -37,6 +37,7 @@ struct oc_svc_write {
     bool waiting;            /* for a buffer; bytes go to `spill` meanwhile */
     bool no_space;           /* in the worker's list of those that wait for reclaim */
     uint64_t no_space_ns;    /* since when the store refused it; 0: it did not */
+    uint64_t unconfirmed_ns; /* since when it waits for a sync */
     bool blocked;            /* the caller waits for `writable` */
     uint64_t expected;       /* bytes that the value is known to reach */
     uint64_t first_expected; /* … when its first bytes came */

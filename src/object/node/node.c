@@ -215,6 +215,7 @@ static int open_store(struct ocache_local_node *n, struct oc_error *err) {
         .reclaim = true,
         .stamped = oc_cluster_replicates(&n->cfg),
         .keep_outdated = n->cfg.rejoin == OCACHE_REJOIN_KEEP,
+        .marks_all = oc_cluster_replicates(&n->cfg) && n->cfg.replication_factor > 1,
         .policy = (enum oc_evict_policy)n->cfg.eviction_policy,
         .no_compaction = n->cfg.disable_compaction,
         .compaction_bytes_per_second = n->cfg.compaction_bytes_per_second,
@@ -394,7 +395,7 @@ static int take_extras(struct ocache_local_node *n, const struct ocache_node_ext
                : oc_http_hosts_check(oc_span_str(n->allowed_hosts), "allowed_hosts", err);
 }
 
-static void report_stall(void *arg, const char *text, const char *advice) {
+static void warn(void *arg, const char *text, const char *advice) {
     const struct ocache_local_node *n = arg;
     const struct ocache_notice notice = {
         .level = OCACHE_NOTICE_WARNING, .text = text, .advice = advice};
@@ -414,6 +415,10 @@ static int start_parts(struct ocache_local_node *n, const struct ocache_node_con
     if (r == 0) {
         oc_security_warn_exposed(&n->security, &n->cfg);
         r = open_store(n, err);
+    }
+    if (r == 0 && !oc_disk_posix_has_boot_id(n->disk)) {
+        warn(n, "cannot read the boot id, so a crash of this process will count as a power loss",
+             "make /proc/sys/kernel/random/boot_id readable, or use -sync always");
     }
     if (r == 0) {
         r = open_service(n, err);
@@ -463,7 +468,7 @@ int ocache_node_start_with(const struct ocache_node_config *cfg,
         r = take_extras(n, extras, &err);
     }
     if (r == 0) {
-        r = oc_watchdog_new(report_stall, n, &n->watchdog, &err);
+        r = oc_watchdog_new(warn, n, &n->watchdog, &err);
     }
     if (r == 0) {
         r = start_parts(n, cfg, &err);
@@ -480,6 +485,10 @@ int ocache_node_start_with(const struct ocache_node_config *cfg,
 
 struct oc_svc *oc_node_service(struct ocache_local_node *n) {
     return n->svc;
+}
+
+unsigned oc_node_max_connections(const struct ocache_local_node *n) {
+    return oc_fd_connections(&n->fds, n->cfg.max_connections);
 }
 
 uint16_t ocache_node_grpc_port(const struct ocache_local_node *n) {
@@ -639,6 +648,7 @@ static bool loops_run(struct ocache_local_node *n, uint64_t timeout_ms) {
 
 int ocache_node_stop(struct ocache_local_node *n, uint64_t timeout_ms) {
     timeout_ms = timeout_ms < OC_NODE_WAIT_MAX_MS ? timeout_ms : OC_NODE_WAIT_MAX_MS;
+    oc_node_begin_stop(n);
     bool runs = loops_run(n, timeout_ms + QUIESCE_MS);
 
     if (runs) {

@@ -34,5 +34,7 @@ bool oc_node_is_stuck(const struct ocache_local_node *n);
 void oc_node_default_addresses(struct ocache_node_config *cfg, char http[OC_NODE_ADDR_BYTES]);
 /* After that: the host names to serve if none are given; NULL: any. */
 const char *oc_node_default_hosts(const struct ocache_node_config *cfg);
+/* Of each port: -max-connections, or what the limit on open files allows. */
+unsigned oc_node_max_connections(const struct ocache_local_node *n);
 
 #endif

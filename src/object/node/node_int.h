@@ -44,6 +44,7 @@ struct ocache_local_node {
     struct oc_listener *grpc, *http, *resp;
     uint16_t grpc_port, http_port, resp_port;
     struct oc_cluster member;
+    unsigned refusals_told;          /* entries of the service's table */
     struct oc_watch watch;           /* the background thread's */
     struct oc_disk_watch disk_watch; /* likewise */
     uint64_t watch_ns;               /* when to look again */
@@ -79,6 +80,7 @@ void *oc_node_background(void *node);
 int oc_node_start_renewal(struct ocache_local_node *n, struct oc_error *err);
 /* After every commit. Any thread. */
 void oc_node_wrote(void *node);
+void oc_node_begin_stop(struct ocache_local_node *n); /* see oc_objects_begin_stop */
 /* Whenever a put has to wait for room. Any thread. */
 void oc_node_needs_room(void *node);
 

@@ -42,6 +42,13 @@ void oc_node_needs_room(void *arg) {
     }
 }
 
+void oc_node_begin_stop(struct ocache_local_node *n) {
+    if (n->objects != NULL) {
+        oc_objects_begin_stop(n->objects);
+        oc_node_wrote(n); /* wakes the tick */
+    }
+}
+
 static uint64_t idle_ms(const struct ocache_local_node *n) {
     uint64_t interval = n->cfg.sync_interval_ms;
 
@@ -71,6 +78,22 @@ static void watch_disk(struct ocache_local_node *n, const struct oc_objects_stat
     }
 }
 
+static void watch_refusals(struct ocache_local_node *n) {
+    struct oc_refusal one;
+    char text[128];
+
+    for (; oc_svc_refusal_at(n->svc, n->refusals_told, &one); n->refusals_told++) {
+        (void)snprintf(text, sizeof text, "a Redis command was refused as unsupported: %s",
+                       one.name);
+        n->cfg.on_notice(
+            n->cfg.user,
+            &(struct ocache_notice){.level = OCACHE_NOTICE_WARNING,
+                                    .text = text,
+                                    .advice = "some libraries hide this error; "
+                                              "ocache_resp_unsupported_total counts further ones"});
+    }
+}
+
 /* Counters that rose are told to the user. */
 static void watch(struct ocache_local_node *n, bool last) {
     uint64_t now_ns = oc_node_now_ns(n);
@@ -84,6 +107,7 @@ static void watch(struct ocache_local_node *n, bool last) {
     if (n->cfg.on_notice != NULL) {
         oc_watch_look(&n->watch, &figures, now_ns, last, n->cfg.on_notice, n->cfg.user);
         oc_security_watch(&n->security, now_ns);
+        watch_refusals(n);
     }
     if (!last) {
         watch_disk(n, &figures.store, now_ns);
@@ -202,6 +226,7 @@ void *oc_node_background(void *arg) {
     pthread_mutex_unlock(&n->lock);
     if (r == 0) {
         tick_until_stopped(n);
+        oc_objects_sync_for_stop(n->objects);
     }
     if (reclaims) {
         pthread_join(reclaim, NULL);

@@ -63,7 +63,7 @@ static int start_movers(struct oc_svc *s, struct oc_error *err) {
 
         r = oc_movers_new(&s->write_movers, threads, MOVER_QUEUE, err);
     }
-    if (r == 0 && s->cfg.sync == OC_SYNC_ALWAYS) {
+    if (r == 0) {
         /* Each worker has one batch in flight; syncs of several join in the store. */
         r = oc_movers_new(&s->commit_movers, s->cfg.workers, MOVER_QUEUE, err);
     }
@@ -142,6 +142,7 @@ int oc_svc_new(const struct oc_svc_config *cfg, struct oc_svc **ret, struct oc_e
         (struct oc_svc_share *)calloc((size_t)cfg->workers * OC_SVC_BLOCKS, sizeof *s->shares);
     s->types = oc_types_new();
     pthread_mutex_init(&s->attached, NULL);
+    pthread_mutex_init(&s->refusals_lock, NULL);
     int r = 0;
     if (s->pools[OC_SVC_SMALL] == NULL || s->pools[OC_SVC_LARGE] == NULL ||
         s->pools[OC_SVC_BULK] == NULL || s->workers == NULL || s->shares == NULL || s->ui == NULL ||
@@ -202,6 +203,7 @@ void oc_svc_free(struct oc_svc *s) {
         oc_metrics_free(s->metrics);
     }
     pthread_mutex_destroy(&s->attached);
+    pthread_mutex_destroy(&s->refusals_lock);
     free(s);
 }
 

@@ -109,14 +109,34 @@ void oc_svc_count_download(struct oc_svc *s, uint64_t bytes) {
     count_stream(s, DOWNLOAD, bytes);
 }
 
-void oc_svc_count_call(struct oc_svc *s, enum oc_svc_method method, int code,
-                       uint64_t duration_ns) {
+void oc_svc_count_call(struct oc_svc *s, enum oc_svc_method method, int code, uint64_t duration_ns,
+                       bool from_peer) {
     struct oc_metrics *m = s->metrics;
 
+    if (!from_peer) {
+        oc_metrics_inc(m, OC_SVC_X_client_calls, status_of(code) == FAILED);
+    }
     oc_metrics_inc(m, OC_SVC_X_rpc_requests,
                    oc_metrics_series(m, OC_SVC_X_rpc_requests, method, status_of(code), 0));
     oc_metrics_observe(m, OC_SVC_X_rpc_duration,
                        oc_metrics_series(m, OC_SVC_X_rpc_duration, method, 0, 0), duration_ns);
+}
+
+void oc_svc_count_refusal(struct oc_svc *s, struct oc_span command, struct oc_span sub) {
+    pthread_mutex_lock(&s->refusals_lock);
+    oc_refusals_add(&s->refusals, command, sub);
+    pthread_mutex_unlock(&s->refusals_lock);
+}
+
+bool oc_svc_refusal_at(struct oc_svc *s, unsigned index, struct oc_refusal *ret) {
+    pthread_mutex_lock(&s->refusals_lock);
+    bool there = index < s->refusals.count;
+
+    if (there) {
+        *ret = s->refusals.v[index];
+    }
+    pthread_mutex_unlock(&s->refusals_lock);
+    return there;
 }
 
 /* It runs for every key, so it numbers the series itself, as oc_metrics_series would. */

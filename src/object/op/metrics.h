@@ -7,6 +7,7 @@
 #include <stdint.h>
 
 #include "base/metrics.h"
+#include "core/codec/resp_refusals.h"
 
 /* Order of the method table. */
 enum oc_svc_method {
@@ -47,6 +48,9 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
 #define OC_SVC_COUNTED(X)                                                                          \
     X(COUNTER, rpc_requests, "ocache_rpc_requests_total", "Finished calls.",                       \
       .labels = {&oc_svc_by_method, &oc_svc_by_status})                                            \
+    X(COUNTER, client_calls, "ocache_client_calls_total",                                          \
+      "Finished gRPC and HTTP calls, without those from other nodes.",                             \
+      .labels = {&oc_svc_by_outcome})                                                              \
     X(HISTOGRAM, rpc_duration, "ocache_rpc_duration_ms",                                           \
       "Request latency in milliseconds, including the transfer.", .labels = {&oc_svc_by_method},   \
       .buckets = &oc_svc_duration_buckets, .decimals = 6)                                          \
@@ -409,7 +413,12 @@ int oc_svc_metrics_new(struct oc_svc *s);
 void oc_svc_count(struct oc_svc *s, enum oc_svc_metric which, int64_t n);
 void oc_svc_count_upload(struct oc_svc *s, uint64_t bytes);
 void oc_svc_count_download(struct oc_svc *s, uint64_t bytes);
-void oc_svc_count_call(struct oc_svc *s, enum oc_svc_method method, int code, uint64_t duration_ns);
+void oc_svc_count_call(struct oc_svc *s, enum oc_svc_method method, int code, uint64_t duration_ns,
+                       bool from_peer);
+/* A Redis command that is not supported, as for oc_refusals_add. */
+void oc_svc_count_refusal(struct oc_svc *s, struct oc_span command, struct oc_span sub);
+/* A copy of the table's entry. False: there are not so many. */
+bool oc_svc_refusal_at(struct oc_svc *s, unsigned index, struct oc_refusal *ret);
 /* A write that was committed, or not: code is its result. */
 void oc_svc_count_write(struct oc_svc *s, bool is_delete, bool file, int code, uint64_t bytes);
 /* A read that ended: 0 with the object's size, OC_E_NOT_FOUND (a miss) or a failure. */

@@ -325,7 +325,8 @@ bool oc_op_unwrite(struct oc_op *op, uint64_t len);
 void oc_op_finish(struct oc_op *op, const struct oc_op_meta *meta);
 
 /* Instead of oc_op_write and oc_op_finish, for a whole value: tries to store it at once, without a
- * copy. True: the put has ended. False: nothing was done. */
+ * copy. True: the put has ended, or waits for a sync and ignores oc_op_finish. False: nothing was
+ * done. */
 bool oc_op_try_store(struct oc_op *op, struct oc_span value);
 
 /* ---- for implementations ---- */

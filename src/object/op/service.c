@@ -170,6 +170,9 @@ void oc_op_init_call(struct oc_op *op, struct oc_call *call, const struct oc_op_
         op->forwarded = oc_call_header(call, "x-forwarded").len > 0;
         op->hops = oc_route_hops(oc_call_header(call, "x-hop"));
     }
+    if (op->forwarded) {
+        oc_call_set_from_peer(call);
+    }
     if (op->hops > 0) {
         op->sender = oc_op_sender_parse(oc_call_header(call, OC_OP_SENDER_HEADER));
     }

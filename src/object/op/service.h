@@ -14,6 +14,7 @@
 
 #include "base/err.h"
 #include "base/mem.h"
+#include "core/codec/resp_refusals.h"
 #include "io/loop.h"
 #include "io/tcp.h"
 #include "object/op/buffers.h"
@@ -87,7 +88,8 @@ const char *oc_svc_closed_for_calls(void *service);
 #define OC_SVC_KEY_FREE 1024u
 
 /* How the refusal of a value over max_value_bytes begins. */
-#define OC_SVC_TOO_LARGE "the value is larger than -max-value-size"
+#define OC_SVC_TOO_LARGE  "the value is larger than -max-value-size"
+#define OC_SVC_NEVER_FITS "storage capacity exceeded: the value is larger than the disk limit"
 
 /* Why there is no topology. */
 #define OC_SVC_NO_CLUSTER "cluster mode not enabled"
@@ -126,8 +128,10 @@ struct oc_svc {
     struct oc_movers *read_movers;
     struct oc_movers *bulk_movers;
     struct oc_movers *write_movers;
-    struct oc_movers *commit_movers; /* NULL unless sync is ALWAYS */
+    struct oc_movers *commit_movers; /* for the writes that wait for a sync */
     struct oc_svc_worker **workers;  /* cfg.workers of them; NULL when not (or no longer) there */
+    pthread_mutex_t refusals_lock;   /* a leaf */
+    struct oc_refusals refusals;
     pthread_mutex_t attached;  /* the five below and `view`; inside it only the membership's */
     struct oc_rpc_server *rpc; /* for the metrics page; NULL until attached */
     struct oc_membership *membership; /* NULL: none, or no longer */
@@ -189,7 +193,7 @@ struct oc_svc_worker {
     uint64_t pending_bytes;
     struct oc_list full;          /* struct oc_svc_write.link: they wait for reclaim */
     struct oc_timer full_timer;   /* runs while some do */
-    struct oc_svc_commit *commit; /* the batch on a mover; only under sync ALWAYS */
+    struct oc_svc_commit *commit; /* the batch, and the writes that wait for a sync */
     bool commit_runs;
     bool needs_peers; /* also while draining: Redis commands may start further operations */
 

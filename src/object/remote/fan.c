@@ -314,6 +314,7 @@ static void begin_leg(struct oc_fan_leg *leg) {
         .deadline_ns = fan->caller->deadline_ns,
         .unary = leg->kind->unary && !leg->kind->patient,
         .hops = fan->caller->hops,
+        .for_client = true,
         .wide = leg->kind->max_message_bytes > OC_RING_PEERS_NARROW_WINDOW,
         .first = oc_buf_span(own_request ? &leg->request : &fan->request),
         .whole = true,

@@ -324,6 +324,9 @@ static bool make_room(struct forwarded_put *op, size_t at_hand, uint64_t coming)
 static bool write_bytes(void *state, struct oc_span bytes, uint64_t more) {
     struct forwarded_put *op = (struct forwarded_put *)state;
 
+    if (bytes.len == 0 && op->pc == NULL && more > op->meta.size_hint) {
+        op->meta.size_hint = more; /* so that the owner can refuse it at once */
+    }
     if (bytes.len > 0 && op->pc == NULL && op->fill == NULL &&
         op->meta.size_hint <= OC_FORWARD_BYTES &&
         op->first_value_len + bytes.len + more <= FIRST_MAX) {

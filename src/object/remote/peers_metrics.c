@@ -63,7 +63,7 @@ void oc_peer_board_read(struct oc_peer_board *b, const struct oc_ring_snapshot *
         uint32_t at = oc_ring_member_find(view, oc_span_str(s->id));
 
         if (at != OC_RING_NOBODY) {
-            ret[at] = (struct oc_peer_count){atomic_load(&s->calls),
+            ret[at] = (struct oc_peer_count){atomic_load(&s->client_calls),
                                              oc_breaker_state(&s->breaker, now_ns)};
         }
     }

@@ -99,6 +99,7 @@ int oc_forward_call(const struct oc_op *caller, struct oc_span key, struct oc_pe
     }
     rq->deadline_ns = caller->deadline_ns;
     rq->hops = caller->hops;
+    rq->for_client = true;
     if (peer != NULL) {
         r = oc_peer_call_new(peer, rq, ret, text);
     } else {

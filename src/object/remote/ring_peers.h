@@ -56,7 +56,7 @@ struct oc_peer *oc_ring_peers_for_hello(struct oc_ring_peers *p, const struct oc
 /* What was counted for each member of the view, by its index there; zero for one that was never
  * called. Any thread. */
 struct oc_peer_count {
-    uint64_t calls;
+    uint64_t calls; /* of clients, that were forwarded to it */
     enum oc_breaker_state state;
 };
 void oc_peer_board_read(struct oc_peer_board *b, const struct oc_ring_snapshot *view,

@@ -272,7 +272,7 @@ static void serve_exchange(struct oc_call *call, struct oc_span message) {
     }
     /* Several calls arrive in one loop iteration, and together their writes would outgrow the CPU's
      * cache and the worker's free list. A batch that ends in a sync stays as long as it can be. */
-    if (w->pending_bytes >= COMMIT_BYTES && w->svc->commit_movers == NULL) {
+    if (w->pending_bytes >= COMMIT_BYTES && w->svc->cfg.sync != OC_SYNC_ALWAYS) {
         oc_svc_commit_turn(w);
     }
     item_done(x);

@@ -195,7 +195,7 @@ static void publish_status(struct oc_replication *rep, struct oc_replica_io *io)
     tell_gossip(rep, &status);
     if (status.saved) {
         /* The journal needs no sync first: a power loss that takes its end is reported anew. */
-        oc_objects_acknowledge_loss(cfg->objects);
+        oc_objects_acknowledge_loss_soon(cfg->objects);
     }
     if (l != NULL) {
         publish_probes(rep, l, &status);

@@ -92,6 +92,7 @@ static bool fits_arity(enum oc_resp_command command, uint32_t count) {
 static enum oc_resp_outcome check_command(struct oc_resp_conn *c, struct oc_span name,
                                           uint32_t count) {
     if (c->command == OC_RESP_UNKNOWN) {
+        oc_resp_count_refusal(c, name, OC_SPAN_EMPTY);
         /* phpredis turns a reply that begins with ERR into `false`, which looks like a miss. */
         return oc_resp_refuse(c, "%s unknown command '%.*s', see COMMAND LIST for what OCache has",
                               oc_resp_command_is_unsupported(name) ? "UNSUPPORTED" : "ERR",

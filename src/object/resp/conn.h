@@ -310,6 +310,8 @@ void oc_resp_cancel_all(struct oc_resp_conn *c);
 void oc_resp_free_all(struct oc_resp_conn *c);
 /* Where to write a reply that is complete before the current command returns. */
 struct oc_resp_out *oc_resp_reply(struct oc_resp_conn *c);
+/* Shows the operator that a client needs what this node lacks. */
+void oc_resp_count_refusal(struct oc_resp_conn *c, struct oc_span command, struct oc_span sub);
 /* Replies to the current command with an error, and returns OC_RESP_REFUSED. */
 enum oc_resp_outcome oc_resp_refuse(struct oc_resp_conn *c, const char *format, ...)
     __attribute__((format(printf, 2, 3)));

@@ -7,7 +7,7 @@
 
 #include "base/minmax.h"
 #include "base/hash.h"
-#include "object/resp/conn.h"
+#include "object/resp/commands.h"
 
 #define WRITE_BYTES_MAX ((uint64_t)4 << 20) /* of the puts in progress */
 /* Many clients send a whole pipeline before they read, so commands with short replies go on. */
@@ -341,6 +341,12 @@ struct oc_resp_out *oc_resp_reply(struct oc_resp_conn *c) {
     return &rq->out;
 }
 
+void oc_resp_count_refusal(struct oc_resp_conn *c, struct oc_span command, struct oc_span sub) {
+    if (oc_resp_authenticated(c)) { /* a stranger gets no line in the log */
+        oc_svc_count_refusal(c->svc, command, sub);
+    }
+}
+
 enum oc_resp_outcome oc_resp_refuse(struct oc_resp_conn *c, const char *format, ...) {
     char line[OC_RESP_ERROR_BYTES];
     va_list args;
@@ -350,6 +356,12 @@ enum oc_resp_outcome oc_resp_refuse(struct oc_resp_conn *c, const char *format, 
     va_end(args);
     oc_resp_put_error(oc_resp_reply(c), oc_span_str(line));
     oc_svc_count(c->svc, OC_SVC_X_resp_errors, 1);
+    /* An unknown option is a syntax error. */
+    if (c->command != OC_RESP_UNKNOWN &&
+        (oc_span_starts_with(oc_span_str(line), OC_SPAN_LIT("UNSUPPORTED")) ||
+         strcmp(line, OC_RESP_SYNTAX) == 0)) {
+        oc_resp_count_refusal(c, oc_span_str(oc_resp_command_name(c->command)), OC_SPAN_EMPTY);
+    }
     return OC_RESP_REFUSED;
 }
 

@@ -64,6 +64,9 @@ enum oc_resp_outcome oc_resp_check_subcommand(struct oc_resp_conn *c, struct oc_
     if (!has_subcommands) {
         return OC_RESP_PASSED;
     }
+    if (c->command != OC_RESP_SCRIPT) { /* oc_resp_refuse counts that */
+        oc_resp_count_refusal(c, oc_span_str(oc_resp_command_name(c->command)), name);
+    }
     /* After this error for COMMAND DOCS, valkey-cli uses its own help texts. */
     return oc_resp_refuse(c, "%s unknown subcommand '%.*s' of '%s'",
                           c->command == OC_RESP_SCRIPT ? "UNSUPPORTED" : "ERR", OC_RESP_QUOTE(name),

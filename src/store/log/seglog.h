@@ -5,7 +5,8 @@
  *   append_mu   held across the write of a batch and the opening of a segment (the one stream);
  *     clock_mu  held across the write of CLOCK; taken alone or under append_mu
  *     salvage.mu  a leaf, held across the write of UNSYNCED
- *     files.mu, segs.mu, flight_mu, val_mu, unlink_mu: leaves, memory work only
+ *     files.mu, segs.mu, flight_mu, val_mu, unlink_mu, replaced.mu, time.mu: leaves, memory
+ *     work only
  *   sync_mu     memory work only; the thread that syncs gives it up meanwhile
  * No lock but these three is held across I/O. Moved segments are written under a lock of
  * the store that owns the log, which comes before all of these. */
@@ -24,7 +25,9 @@
 #include "core/seglog/format.h"
 #include "core/seglog/hlc.h"
 #include "io/disk.h"
+#include "store/log/expiry_time.h"
 #include "store/log/flight.h"
+#include "store/log/replaced.h"
 
 #define OC_SEGMENT_BYTES_MAX   (UINT64_C(64) << 20)
 #define OC_SEGMENT_BYTES_MIN   (UINT64_C(1) << 20)
@@ -273,8 +276,8 @@ struct oc_seglog_config {
     uint64_t segment_key_cost; /* a segment is also full at this sum of oc_key_cost; 0: never */
     uint64_t max_disk_bytes;
     unsigned max_open_files;
-    bool reclaim;       /* space is kept back for moving */
-    bool keep_outdated; /* see oc_objects_config */
+    bool reclaim;                  /* space is kept back for moving */
+    bool keep_outdated, marks_all; /* see oc_objects_config */
 };
 
 struct oc_seglog_counters {
@@ -283,16 +286,6 @@ struct oc_seglog_counters {
     _Atomic uint64_t write_failures, corrupt_records, quarantined_segments, leaked_files;
     _Atomic uint64_t value_files, recovered_records, recovered_bytes, cut_bytes;
     _Atomic uint64_t bytes_done, bytes_total; /* of the recovery */
-};
-
-/* Overwrites and deletes that may be unsynced (replaced.c). */
-struct oc_replaced {
-    _Atomic uint64_t newest;         /* the version of the last one */
-    _Atomic bool marked;             /* the mark is durable; changed under clock_mu */
-    bool in_clock;                   /* the next write of CLOCK has the mark; under clock_mu */
-    uint64_t clock_marks;            /* how often it was set, for the next write; under clock_mu */
-    _Atomic uint64_t marks;          /* the same, durable */
-    uint64_t seen, seen_ns, cleared; /* the tick's: values of `newest`, and when it changed */
 };
 
 /* Creates that failed for lack of inodes (spares.c). */
@@ -324,6 +317,7 @@ struct oc_seglog {
     bool same_boot;            /* the start found the log's end written under the running kernel */
     bool lost_writes;          /* the start found that acknowledged writes may be missing */
     _Atomic bool loss_pending; /* CLOCK passes lost_writes on to the next start */
+    _Atomic bool clock_due;    /* the next tick writes CLOCK */
     _Atomic uint64_t damage;   /* the sum of the hashes of what the start could not read */
     _Atomic uint64_t outdated; /* … which may have replaced any value up to this version */
     _Atomic uint64_t durable_version; /* no record up to this one is unsynced */
@@ -389,13 +383,9 @@ struct oc_seglog {
     uint64_t round_began_ns;
     uint64_t rounds_started, rounds_done, last_failed_round;
 
-    /* The least time of expiry, relative to a slowed monotonic clock (vclock.c). */
-    _Atomic int64_t time_ahead_us;
-    _Atomic uint64_t time_durable_us; /* the time of expiry as CLOCK has it */
-    _Atomic uint64_t expired_through; /* values up to this version have expired if they ever do */
-    _Atomic uint64_t clock_corrections;
+    struct oc_expiry_time time;
     /* From this version on, a record with an expiry has an odd version exactly if its detail is
-     * OC_EXPIRY_DEFAULT. So that detail needs no new format. 0: no record has had it. */
+     * OC_EXPIRY_DEFAULT. So that detail needs no new format. */
     _Atomic uint64_t odd_from;
     pthread_mutex_t clock_mu;
     /* -- under clock_mu -- */
@@ -403,7 +393,6 @@ struct oc_seglog {
     uint64_t clock_sequence;
     uint64_t clock_ceiling;         /* the last one written */
     uint64_t clock_put;             /* newest_put, as last written */
-    uint64_t clock_expired;         /* expired_through, for the next write */
     uint64_t clock_at_ns;           /* when that was tried */
     struct oc_log_pos clock_marked; /* CLOCK says that this much is durable */
     bool clock_safe;                /* a power loss would take no acknowledged write */
@@ -462,8 +451,10 @@ struct oc_append_record {
     uint64_t offset;
 };
 /* `failed` is called from add and end for records that were accepted and could not be written. In
- * doubt: what was written of them could not be taken back, so a later start may find them. */
-void oc_seglog_begin(struct oc_seglog *log, struct oc_flight *flight,
+ * doubt: what was written of them could not be taken back, so a later start may find them.
+ * False: nothing has begun, because CLOCK has no versions for so many `records` (oc_vclock_tick).
+ */
+bool oc_seglog_begin(struct oc_seglog *log, struct oc_flight *flight, size_t records,
                      void (*failed)(void *cookie, int code, bool in_doubt));
 /* 0: accepted. OC_E_EXHAUSTED: no space; OC_E_UNAVAILABLE: the device failed; OC_E_RANGE: no
  * greater stamp is left to pick. */
@@ -591,12 +582,11 @@ void oc_salvage_close(struct oc_seglog *log);
 int oc_salvage_rewrite(struct oc_seglog *log, struct oc_handle *h, uint64_t from, uint64_t end,
                        bool whole, struct oc_error *err);
 
-/* ---- versions and time (vclock.c) ---- */
+/* ---- versions and CLOCK (vclock.c) ---- */
 /* Go on behind everything ever given, and make the first ceiling durable. BLOCKS. */
 int oc_vclock_open(struct oc_seglog *log, uint64_t newest_version, struct oc_error *err);
-/* After a start that made the log durable: tell CLOCK if no acknowledged write can be lost from now
- * on. BLOCKS. */
-void oc_vclock_settled(struct oc_seglog *log);
+/* The log is durable, and so is every write from now on before it is acknowledged. BLOCKS. */
+int oc_vclock_set_safe(struct oc_seglog *log);
 /* The format that CLOCK says the directory has; 0 when it cannot tell. */
 uint32_t oc_vclock_format(const struct oc_disk *disk);
 /* Writes OC_FORMAT_DETAILED into both slots. BLOCKS. */
@@ -608,29 +598,25 @@ uint64_t oc_vclock_cut_off(const struct oc_disk *disk);
 /* Before oc_vclock_open, from any thread: records are missing here. */
 void oc_vclock_note_damage(struct oc_seglog *log, uint64_t segment, uint64_t offset,
                            uint64_t bytes);
-/* Before oc_vclock_open: 0, or a version above all of the store's if an acknowledged overwrite or
- * delete may have been lost with the unsynced end of the log. `newest` is the newest one found. */
-uint64_t oc_vclock_outdated(struct oc_seglog *log, uint64_t newest);
-/* clock_mu held. Writes CLOCK, which also learns that the log is durable up to there. BLOCKS. */
-int oc_vclock_write(struct oc_seglog *log, struct oc_log_pos durable);
+/* Before oc_vclock_open: the replace marks if writes that they stand for may have been lost with
+ * the unsynced end of the log, and else none. `newest` is the newest version found. Returns a
+ * version that none of the store's exceeds. */
+uint64_t oc_vclock_lost_marks(struct oc_seglog *log, uint64_t newest, struct oc_mark_set *ret);
+/* clock_mu held. As oc_vclock_mark_twice. */
+int oc_vclock_write_both(struct oc_seglog *log, struct oc_log_pos durable);
 /* `clean`: let the next start go on without a gap. BLOCKS. */
 void oc_vclock_close(struct oc_seglog *log, bool clean);
 /* append_mu held. OC_E_UNAVAILABLE: the ceiling cannot be raised. */
 int oc_vclock_next(struct oc_seglog *log, uint64_t *ret);
-/* The same for a record with an expiry; see odd_from. BLOCKS for the first one `by_default`. */
+/* The same for a record with an expiry; see odd_from. */
 int oc_vclock_next_expiring(struct oc_seglog *log, bool by_default, uint64_t *ret);
 /* The log's odd_from as CLOCK has it. */
 uint64_t oc_vclock_odd_from(const struct oc_disk *disk);
 /* The expiry detail of a record or a checkpoint's entry that has the detail `stored`. */
 uint16_t oc_vclock_detail(struct oc_seglog *log, uint64_t version, uint32_t at_s, uint16_t stored);
-/* Raise the ceiling before it is needed, and write down how far the log is durable (the tick).
+/* Raise the ceiling before it is needed, and write down how far the log is durable. Any thread.
  * BLOCKS. */
 void oc_vclock_tick(struct oc_seglog *log);
-/* What expiry goes by, in whole seconds: the wall clock, except shortly after a step back. */
-uint32_t oc_vclock_time_s(struct oc_seglog *log, const struct oc_now *now);
-uint64_t oc_vclock_time_ms(struct oc_seglog *log, const struct oc_now *now);
-/* The part of it that every later start will know too. */
-uint32_t oc_vclock_durable_s(struct oc_seglog *log);
 /* Make the present time durable. BLOCKS. */
 int oc_vclock_persist(struct oc_seglog *log);
 /* A start is about to lose sight of records with versions up to `through`. If the newest put is
@@ -638,12 +624,6 @@ int oc_vclock_persist(struct oc_seglog *log);
 int oc_vclock_keep_newest_put(struct oc_seglog *log, uint64_t through);
 /* Let both slots say that the log is durable up to there. BLOCKS. */
 int oc_vclock_mark_twice(struct oc_seglog *log, struct oc_log_pos durable);
-
-/* ---- the replace mark (replaced.c) ---- */
-/* Call it before a write of this version that replaces a value is acknowledged. BLOCKS for the
- * first one after a sync. OC_E_UNAVAILABLE: it must not be acknowledged. */
-int oc_replaced_mark(struct oc_seglog *log, uint64_t version);
-void oc_replaced_tick(struct oc_seglog *log); /* BLOCKS */
 
 /* ---- spare files (spares.c); all but the first two BLOCK ---- */
 enum oc_inode_for { OC_INODE_LOG, OC_INODE_OTHER };

@@ -20,6 +20,8 @@
  * and deletions leave a little to the MARKs without which no value file is unlinked. */
 #define DELETE_SHARE 64u
 #define MARK_BYTES   4096u
+/* At most: its own, one that it skips (odd_from), and that of a MARK. */
+#define VERSIONS_PER_RECORD 3u
 
 static void log_mutexes(struct oc_seglog *log) {
     pthread_mutexattr_t adaptive;
@@ -42,6 +44,8 @@ static void log_mutexes(struct oc_seglog *log) {
     pthread_mutex_init(&log->sync_mu, NULL);
     pthread_mutex_init(&log->salvage.mu, NULL);
     pthread_mutex_init(&log->clock_mu, NULL);
+    pthread_mutex_init(&log->replaced.mu, NULL);
+    pthread_mutex_init(&log->time.mu, NULL);
     pthread_mutex_init(&log->val_mu, NULL);
     pthread_mutex_init(&log->unlink_mu, NULL);
 }
@@ -132,16 +136,22 @@ void oc_seglog_done(struct oc_seglog *log) {
     pthread_cond_destroy(&log->landed);
     pthread_mutex_destroy(&log->sync_mu);
     pthread_mutex_destroy(&log->clock_mu);
+    pthread_mutex_destroy(&log->replaced.mu);
+    pthread_mutex_destroy(&log->time.mu);
     pthread_mutex_destroy(&log->val_mu);
     pthread_mutex_destroy(&log->unlink_mu);
 }
 
 /* ---- flights ---- */
 
-void oc_seglog_begin(struct oc_seglog *log, struct oc_flight *flight,
+bool oc_seglog_begin(struct oc_seglog *log, struct oc_flight *flight, size_t records,
                      void (*failed)(void *cookie, int code, bool in_doubt)) {
     pthread_mutex_lock(&log->append_mu);
     log->now = oc_clock_now(log->cfg.clock);
+    if (oc_hlc_left(&log->hlc, log->now.wall_ns) < records * VERSIONS_PER_RECORD) {
+        pthread_mutex_unlock(&log->append_mu);
+        return false;
+    }
     log->failed = failed;
     flight->active = true;
     flight->first_version = log->hlc.last + 1;
@@ -153,6 +163,7 @@ void oc_seglog_begin(struct oc_seglog *log, struct oc_flight *flight,
     }
     oc_list_push_back(&log->flights, &flight->link);
     pthread_mutex_unlock(&log->flight_mu);
+    return true;
 }
 
 void oc_seglog_land(struct oc_seglog *log, struct oc_flight *flight) {

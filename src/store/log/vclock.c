@@ -1,21 +1,14 @@
-/* Versions and time.
+/* The file CLOCK.
  *
- * The file CLOCK holds the ceiling of versions (core/seglog/hlc.h) and, behind each of its slots,
- * the time that expiry goes by. That is the wall clock, and never the time of versions, which run
- * ahead of it after a crash. When the wall clock steps back, no expired value may return (I23):
- * - After a small step, the time of expiry runs a tenth slower until the wall clock has caught up.
- * - After a larger one, all values that have an expiry count as expired, and the time follows the
- *   wall clock at once. Nothing tells which of them were written under the wrong time.
- * A clock that is set back between two processes can show again what expired since CLOCK was last
- * written (a minute at most), but never what was removed: expired objects are removed only once the
- * time that condemned them is durable.
+ * It holds the ceiling of versions (core/seglog/hlc.h) and, behind each of its slots, the time that
+ * expiry goes by (expiry_time.c).
  *
  * Behind that stands how far the log is durable. MARKs in the log say the same, but never of the
  * last records, and only where there is space for one more: a clean end writes it here, and so does
  * the tick, a few seconds after the last sync at the latest.
  *
  * Last come the newest stamp, the version of the newest put, and what tells the next start whether
- * writes may have been lost. */
+ * writes may have been lost: among that the replace marks (replaced.c). */
 #include <string.h>
 
 #include "base/check.h"
@@ -38,11 +31,9 @@
 
 #define REPLACED_MAGIC UINT64_C(0x31504552434f) /* "OCREP1" */
 #define EXPIRED_MAGIC  UINT64_C(0x31505845434f) /* "OCEXP1" */
-#define MARKS_MAGIC    UINT64_C(0x31534b4d434f) /* "OCMKS1" */
-
-#define SLOWER_PART   10u
-#define STEP_MAX_US   5000000u /* the largest step back that is made up for, which takes 50 s */
-#define TIME_SLACK_US 100      /* spares most readers of the time a write to shared memory */
+#define KEYS_MAGIC     UINT64_C(0x3159454b434f) /* "OCKEY1" */
+#define STEPS_MAGIC    UINT64_C(0x31505453434f) /* "OCSTP1" */
+#define EARLIER_MAGIC  UINT64_C(0x31534b4d434f) /* "OCMKS1": what 0.8 writes at KEYS_AT */
 
 struct time_slot {
     uint64_t magic;
@@ -86,9 +77,9 @@ static_assert(sizeof(struct run_slot) == 48, "disk layout");
 
 #define SLOT_BYTES (RUN_AT + sizeof(struct run_slot))
 
-/* Five of these follow the others: odd_from once it is set, newest_put, the replace mark,
- * expired_through and the number of replace marks. An earlier release does not keep to them, but it
- * also leaves `sequence` behind, which voids the slot. */
+/* Four of these follow the others: odd_from, newest_put, whether there are replace marks, and the
+ * version before the last step of the clock. An earlier release does not keep to them, but it also
+ * leaves `sequence` behind, which voids the slot. */
 struct version_slot {
     uint64_t magic;
     uint64_t sequence;
@@ -98,50 +89,36 @@ struct version_slot {
 };
 static_assert(sizeof(struct version_slot) == 32, "disk layout");
 
+/* The next two refine the last two of those. Without them, the marks cover every value, and all
+ * values from before the step have expired. */
+struct keys_slot {
+    uint64_t magic;
+    uint64_t sequence;
+    struct oc_mark_set marks;
+    uint32_t zero;
+    uint32_t crc;
+};
+static_assert(sizeof(struct keys_slot) == 168, "disk layout");
+
+struct steps_slot { /* written only once there is a step */
+    uint64_t magic;
+    uint64_t sequence;
+    uint64_t time_us; /* after the steps; the time slot follows one write later */
+    struct oc_steps steps;
+    uint32_t zero;
+    uint32_t crc;
+};
+static_assert(sizeof(struct steps_slot) == 136, "disk layout");
+
 #define ODD_AT      SLOT_BYTES
 #define PUT_AT      (ODD_AT + sizeof(struct version_slot))
 #define REPLACED_AT (PUT_AT + sizeof(struct version_slot))
 #define EXPIRED_AT  (REPLACED_AT + sizeof(struct version_slot))
-#define MARKS_AT    (EXPIRED_AT + sizeof(struct version_slot))
-#define WRITE_BYTES (MARKS_AT + sizeof(struct version_slot))
+#define KEYS_AT     (EXPIRED_AT + sizeof(struct version_slot))
+#define STEPS_AT    512u
+#define WRITE_BYTES (STEPS_AT + sizeof(struct steps_slot))
 #define FILE_BYTES  (OC_CLOCK_STRIDE + WRITE_BYTES)
-
-static int64_t slowed_us(const struct oc_now *now) {
-    uint64_t mono_us = now->mono_ns / OC_NS_PER_US;
-
-    return (int64_t)(mono_us - mono_us / SLOWER_PART);
-}
-
-/* The time of expiry, which is `least_us` or later from now on. */
-static uint64_t time_at_least(struct oc_seglog *log, const struct oc_now *now, uint64_t least_us) {
-    int64_t slow_us = slowed_us(now), ahead_us = (int64_t)least_us - slow_us;
-    int64_t seen = atomic_load_explicit(&log->time_ahead_us, memory_order_acquire);
-
-    while (seen < ahead_us - TIME_SLACK_US &&
-           !atomic_compare_exchange_weak(&log->time_ahead_us, &seen, ahead_us)) {
-    }
-    return seen > ahead_us ? (uint64_t)(slow_us + seen) : least_us;
-}
-
-static uint64_t time_us(struct oc_seglog *log, const struct oc_now *now) {
-    return time_at_least(log, now, now->wall_ns / OC_NS_PER_US);
-}
-
-static uint32_t whole_s(uint64_t us) {
-    return us / 1000000 < UINT32_MAX ? (uint32_t)(us / 1000000) : UINT32_MAX;
-}
-
-uint32_t oc_vclock_time_s(struct oc_seglog *log, const struct oc_now *now) {
-    return whole_s(time_us(log, now));
-}
-
-uint64_t oc_vclock_time_ms(struct oc_seglog *log, const struct oc_now *now) {
-    return time_us(log, now) / 1000;
-}
-
-uint32_t oc_vclock_durable_s(struct oc_seglog *log) {
-    return whole_s(atomic_load_explicit(&log->time_durable_us, memory_order_relaxed));
-}
+static_assert(KEYS_AT + sizeof(struct keys_slot) <= STEPS_AT, "the marks lie in the first sector");
 
 static void encode_run(struct oc_seglog *log, uint64_t sequence, uint8_t *to) {
     struct run_slot r = {.magic = RUN_MAGIC,
@@ -163,9 +140,29 @@ static void encode_version(uint64_t magic, uint64_t sequence, uint64_t version, 
     memcpy(to, &v, sizeof v);
 }
 
-/* 0 without the mark. Otherwise a version that the log has reached. */
-static uint64_t replace_mark(struct oc_seglog *log) {
-    return log->replaced.in_clock ? oc_max(atomic_load(&log->replaced.newest), 1) : 0;
+static void encode_marks(struct oc_seglog *log, uint64_t sequence, uint8_t *slot) {
+    struct keys_slot k = {.magic = KEYS_MAGIC, .sequence = sequence};
+
+    encode_version(REPLACED_MAGIC, sequence, oc_replaced_for_clock(log, &k.marks),
+                   slot + REPLACED_AT);
+    k.crc = oc_crc32c(0, &k, offsetof(struct keys_slot, crc));
+    memcpy(slot + KEYS_AT, &k, sizeof k);
+}
+
+static uint64_t last_step(const struct oc_steps *steps) {
+    return steps->count == 0 ? 0 : steps->through[steps->count - 1];
+}
+
+static void encode_steps(struct oc_seglog *log, uint64_t sequence, uint64_t time_us,
+                         uint8_t *slot) {
+    struct steps_slot s = {
+        .magic = STEPS_MAGIC, .sequence = sequence, .time_us = time_us, .steps = log->time.steps};
+
+    encode_version(EXPIRED_MAGIC, sequence, last_step(&s.steps), slot + EXPIRED_AT);
+    if (s.steps.count > 0) {
+        s.crc = oc_crc32c(0, &s, offsetof(struct steps_slot, crc));
+        memcpy(slot + STEPS_AT, &s, sizeof s);
+    }
 }
 
 /* clock_mu held. Makes `ceiling` durable, and that the log is so up to `durable`. */
@@ -173,18 +170,18 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
                        struct oc_error *err) {
     struct oc_now now = oc_clock_now(log->cfg.clock);
     struct oc_log_pos mark = oc_log_pos_max(durable, log->clock_marked);
+    uint64_t time_us = oc_time_us(log, &now);
     uint8_t bytes[WRITE_BYTES] = {0};
     struct oc_clock_slot slot = {.sequence = log->clock_sequence + 1, .ceiling = ceiling};
     struct time_slot t = {.magic = TIME_MAGIC,
                           .sequence = slot.sequence,
-                          .wall_us = time_us(log, &now),
+                          .wall_us = time_us + oc_n_get(&log->time.unsaved_us),
                           .format = log->clock_detailed ? OC_FORMAT_DETAILED : OC_FORMAT_VERSION};
     struct mark_slot m = {.magic = MARK_MAGIC,
                           .sequence = slot.sequence,
                           .offset = mark.offset,
                           .segment = oc_id_short(mark.segment)};
     struct cut_slot c = {.magic = CUT_MAGIC, .version = oc_n_get(&log->cut_off)};
-    uint64_t odd_from = oc_n_get(&log->odd_from);
     uint64_t newest_put = atomic_load(&log->newest_put);
     struct iovec iov = {bytes, sizeof bytes};
 
@@ -198,13 +195,10 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
         memcpy(bytes + CUT_AT, &c, sizeof c);
     }
     encode_run(log, slot.sequence, bytes + RUN_AT);
-    if (odd_from != 0) {
-        encode_version(ODD_MAGIC, slot.sequence, odd_from, bytes + ODD_AT);
-    }
+    encode_version(ODD_MAGIC, slot.sequence, oc_n_get(&log->odd_from), bytes + ODD_AT);
     encode_version(PUT_MAGIC, slot.sequence, newest_put, bytes + PUT_AT);
-    encode_version(REPLACED_MAGIC, slot.sequence, replace_mark(log), bytes + REPLACED_AT);
-    encode_version(EXPIRED_MAGIC, slot.sequence, log->clock_expired, bytes + EXPIRED_AT);
-    encode_version(MARKS_MAGIC, slot.sequence, log->replaced.clock_marks, bytes + MARKS_AT);
+    encode_marks(log, slot.sequence, bytes);
+    encode_steps(log, slot.sequence, time_us, bytes);
     log->clock_at_ns = now.mono_ns;
     int rc = log->disk->pwritev(log->clock_file, &iov, 1, oc_clock_slot_offset(slot.sequence), err);
     if (rc == 0) {
@@ -215,18 +209,25 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
         log->clock_ceiling = ceiling;
         log->clock_marked = mark;
         log->clock_put = newest_put;
-        atomic_store(&log->time_durable_us, t.wall_us);
+        atomic_store(&log->time.durable_us, time_us);
+        atomic_store(&log->time.unsaved_us, 0);
     }
     return rc;
 }
 
-int oc_vclock_write(struct oc_seglog *log, struct oc_log_pos durable) {
+static int write_one(struct oc_seglog *log, struct oc_log_pos durable) {
     int rc = write_clock(log, log->clock_ceiling, durable, NULL);
 
     if (rc != 0) {
         oc_n_add(&log->n.write_failures, 1);
     }
     return rc;
+}
+
+int oc_vclock_write_both(struct oc_seglog *log, struct oc_log_pos durable) {
+    int rc = write_one(log, durable);
+
+    return rc == 0 ? write_one(log, durable) : rc;
 }
 
 /* Make a ceiling durable that was chosen before the lock was taken: a greater one may be there by
@@ -238,7 +239,8 @@ static int renew_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
 
     pthread_mutex_lock(&log->clock_mu);
     bool unmarked = oc_log_pos_compare(durable, log->clock_marked) > 0;
-    if (ceiling > log->clock_ceiling || (unmarked && now_ns >= log->clock_at_ns + MARK_EVERY)) {
+    if (atomic_exchange(&log->clock_due, false) || ceiling > log->clock_ceiling ||
+        (unmarked && now_ns >= log->clock_at_ns + MARK_EVERY)) {
         rc = write_clock(log, ceiling > log->clock_ceiling ? ceiling : log->clock_ceiling, durable,
                          NULL);
     }
@@ -249,24 +251,35 @@ static int renew_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
     return rc;
 }
 
-/* The newest of the time slots; zero when there is none. */
-static struct time_slot read_time(struct oc_span file) {
-    struct time_slot best = {0};
+/* Copies the newest intact one of the two slots at `offset` into *ret, or zeros. Such a slot begins
+ * with its magic and its sequence, and ends with its checksum. */
+static void read_newest(struct oc_span file, uint64_t magic, uint64_t offset, void *ret,
+                        size_t size) {
+    uint64_t newest = 0;
 
+    memset(ret, 0, size);
     for (uint64_t i = 0; i < 2; i++) {
-        uint64_t at = oc_clock_slot_offset(i) + TIME_AT;
-        struct time_slot t;
+        uint64_t at = oc_clock_slot_offset(i) + offset, head[2];
+        uint32_t crc;
 
-        if (file.len < at + sizeof t) {
+        if (file.len < at + size) {
             continue;
         }
-        memcpy(&t, file.p + at, sizeof t);
-        if (t.magic == TIME_MAGIC && t.crc == oc_crc32c(0, &t, offsetof(struct time_slot, crc)) &&
-            t.sequence > best.sequence) {
-            best = t;
+        memcpy(head, file.p + at, sizeof head);
+        memcpy(&crc, file.p + at + size - sizeof crc, sizeof crc);
+        if (head[0] == magic && head[1] > newest &&
+            crc == oc_crc32c(0, file.p + at, size - sizeof crc)) {
+            newest = head[1];
+            memcpy(ret, file.p + at, size);
         }
     }
-    return best;
+}
+
+static struct time_slot read_time(struct oc_span file) {
+    struct time_slot t;
+
+    read_newest(file, TIME_MAGIC, TIME_AT, &t, sizeof t);
+    return t;
 }
 
 /* What there is of the file; `bytes` has FILE_BYTES. */
@@ -287,24 +300,18 @@ uint32_t oc_vclock_format(const struct oc_disk *disk) {
     return read_time(read_file(disk, bytes)).format;
 }
 
-/* The newest intact one of the two; zero when there is none. */
 static struct version_slot read_version_slot(struct oc_span file, uint64_t magic, uint64_t offset) {
-    struct version_slot best = {0};
+    struct version_slot v;
 
-    for (uint64_t i = 0; i < 2; i++) {
-        uint64_t at = oc_clock_slot_offset(i) + offset;
-        struct version_slot v;
+    read_newest(file, magic, offset, &v, sizeof v);
+    return v;
+}
 
-        if (file.len < at + sizeof v) {
-            continue;
-        }
-        memcpy(&v, file.p + at, sizeof v);
-        if (v.magic == magic && v.crc == oc_crc32c(0, &v, offsetof(struct version_slot, crc)) &&
-            v.sequence > best.sequence) {
-            best = v;
-        }
-    }
-    return best;
+/* Whether a slot with this sequence is still in force beside one with the `newest`. The write after
+ * it may be torn, but must not be that of an earlier release. */
+static bool is_current(struct oc_span file, uint64_t sequence, uint64_t newest) {
+    return sequence != 0 && sequence + 1 >= newest &&
+           read_version_slot(file, EARLIER_MAGIC, KEYS_AT).sequence < sequence;
 }
 
 /* From beside the newest time slot; `otherwise` if it is missing or void. */
@@ -405,8 +412,8 @@ static bool is_same_boot(const struct oc_seglog *log, const struct run_slot *r) 
     return memcmp(r->boot_id, log->boot_id, sizeof r->boot_id) == 0;
 }
 
-/* As replace_mark. Where an earlier release wrote CLOCK, any unsynced write may have been an
- * overwrite. Format 1 shows a clean stop only by a ceiling that is not ahead of the time. */
+/* As oc_replaced_for_clock. Where an earlier release wrote CLOCK, any unsynced write may have been
+ * an overwrite. Format 1 shows a clean stop only by a ceiling that is not ahead of the time. */
 static uint64_t read_replace_mark(struct oc_span file, uint64_t ceiling) {
     struct version_slot v = read_version_slot(file, REPLACED_MAGIC, REPLACED_AT);
     struct time_slot t = read_time(file);
@@ -424,19 +431,38 @@ static uint64_t read_replace_mark(struct oc_span file, uint64_t ceiling) {
     return (r.flags & RUN_SAFE) != 0 ? 0 : 1;
 }
 
-uint64_t oc_vclock_outdated(struct oc_seglog *log, uint64_t newest) {
+static struct oc_mark_set read_marks(struct oc_span file, uint64_t ceiling) {
+    uint64_t newest = oc_max(read_time(file).sequence, read_run(file).sequence);
+    struct keys_slot k;
+
+    if (read_replace_mark(file, ceiling) == 0) {
+        return (struct oc_mark_set){0};
+    }
+    read_newest(file, KEYS_MAGIC, KEYS_AT, &k, sizeof k);
+    /* A release before 0.8 leaves both the keys and the replace mark as they were. */
+    if (!is_current(file, k.sequence, newest) || k.marks.count > OC_MARKS_KEYS ||
+        read_version_slot(file, REPLACED_MAGIC, REPLACED_AT).sequence < read_run(file).sequence ||
+        read_time(file).format == OC_FORMAT_OLDEST) {
+        return (struct oc_mark_set){.from = OC_MARKS_ALL};
+    }
+    return k.marks;
+}
+
+uint64_t oc_vclock_lost_marks(struct oc_seglog *log, uint64_t newest, struct oc_mark_set *ret) {
     uint8_t bytes[FILE_BYTES];
     struct oc_span file = read_file(log->disk, bytes);
     struct run_slot r = read_run(file);
     struct oc_clock_slot slot = {0};
 
     (void)oc_clock_decode(file, &slot); /* without it, only the log has versions */
-    uint64_t mark = read_replace_mark(file, slot.ceiling);
     bool is_new = newest == 0 && file.len == 0;
 
     /* A volume can also lose its unsynced writes without a reboot, when it is detached. */
-    if (mark == 0 || is_new || (is_same_boot(log, &r) && mark <= oc_max(newest, 1))) {
-        return 0;
+    if (is_new ||
+        (is_same_boot(log, &r) && read_replace_mark(file, slot.ceiling) <= oc_max(newest, 1))) {
+        *ret = (struct oc_mark_set){0};
+    } else {
+        *ret = read_marks(file, slot.ceiling);
     }
     return oc_max(slot.ceiling, newest);
 }
@@ -465,6 +491,7 @@ static void resume_run(struct oc_seglog *log, struct oc_span file) {
     log->clock_damage = digest_damage(log, r.flags >> RUN_DAMAGE_SHIFT);
     /* After a safe run, a cut takes only writes that were never acknowledged. */
     log->lost_writes = (r.flags & RUN_LOST) != 0 || oc_n_get(&log->outdated) > read_cut_off(file) ||
+                       !oc_mark_set_is_empty(&log->replaced.lost) ||
                        log->clock_damage != r.flags >> RUN_DAMAGE_SHIFT ||
                        (!safe && (oc_n_get(&log->n.cut_bytes) > 0 || !(same_boot || is_new)));
     atomic_store(&log->loss_pending, log->lost_writes);
@@ -472,59 +499,85 @@ static void resume_run(struct oc_seglog *log, struct oc_span file) {
         log->cfg.ack_after_sync && (safe || oc_log_pos_compare(log->durable, log->end) >= 0);
 }
 
-static int read_clock(struct oc_seglog *log, struct oc_clock_slot *slot, struct time_slot *t,
-                      struct oc_error *err) {
+static void resume_time(struct oc_seglog *log, struct oc_span file) {
+    struct time_slot t = read_time(file);
+    uint64_t through = read_version_slot(file, EXPIRED_MAGIC, EXPIRED_AT).version;
+    struct steps_slot s;
+
+    read_newest(file, STEPS_MAGIC, STEPS_AT, &s, sizeof s);
+    if (is_current(file, s.sequence, t.sequence) && s.steps.count <= OC_STEPS_MAX &&
+        (s.sequence >= t.sequence || last_step(&s.steps) == through)) {
+        /* The time and the steps must be of the same write, or a step would count twice. */
+        oc_time_resume(log, s.time_us, &s.steps);
+        return;
+    }
+    struct oc_steps steps = {0};
+
+    if (through != 0) {
+        oc_steps_add(&steps, through, OC_STEP_EVERY);
+    }
+    oc_time_resume(log, t.wall_us, &steps);
+}
+
+/* The last process's marks stay while anything is unsynced. */
+static void resume_marks(struct oc_seglog *log, struct oc_mark_set marks, uint64_t newest_version) {
+    if (oc_log_pos_compare(log->durable, log->end) >= 0) {
+        atomic_store(&log->durable_version, newest_version);
+    } else if (!oc_mark_set_is_empty(&marks)) {
+        oc_marks_resume(&log->replaced.marks, &marks, newest_version);
+    }
+}
+
+static int read_clock(struct oc_seglog *log, uint64_t newest_version, struct oc_error *err) {
     uint8_t bytes[FILE_BYTES];
     int64_t n = log->disk->pread(log->clock_file, bytes, sizeof bytes, 0, false, err);
+    struct oc_clock_slot slot = {0};
 
     if (n < 0) {
         return (int)n;
     }
-    if (read_cut_off(oc_span(bytes, (size_t)n)) > oc_n_get(&log->cut_off) ||
-        read_odd_from(oc_span(bytes, (size_t)n)) > oc_n_get(&log->odd_from)) {
+    struct oc_span file = oc_span(bytes, (size_t)n);
+
+    if (read_cut_off(file) > oc_n_get(&log->cut_off) ||
+        read_odd_from(file) > oc_n_get(&log->odd_from)) {
         return oc_error_set(err, OC_E_UNAVAILABLE, "a read of CLOCK failed (see the kernel log)");
     }
-    *slot = (struct oc_clock_slot){0};
-    if (n > 0 && oc_clock_decode(oc_span(bytes, (size_t)n), slot) != 0) {
+    if (n > 0 && oc_clock_decode(file, &slot) != 0) {
         /* Both slots are gone: only the log says which versions were given. */
         (void)OC_COUNT(n == 0);
     }
-    *t = read_time(oc_span(bytes, (size_t)n));
-    resume_run(log, oc_span(bytes, (size_t)n));
-    log->replaced.clock_marks =
-        read_version_slot(oc_span(bytes, (size_t)n), MARKS_MAGIC, MARKS_AT).version;
-    atomic_store(&log->replaced.marks, log->replaced.clock_marks);
-    log->replaced.in_clock = read_replace_mark(oc_span(bytes, (size_t)n), slot->ceiling) != 0;
-    log->clock_expired =
-        read_version_slot(oc_span(bytes, (size_t)n), EXPIRED_MAGIC, EXPIRED_AT).version;
-    atomic_store(&log->expired_through, log->clock_expired);
+    resume_run(log, file);
+    resume_time(log, file);
+    resume_marks(log, read_marks(file, slot.ceiling), newest_version);
     /* An earlier release may have removed the newest put. Only the ceiling is sure to cover it. */
-    oc_n_raise(&log->newest_put,
-               read_version(oc_span(bytes, (size_t)n), PUT_MAGIC, PUT_AT, slot->ceiling));
+    oc_n_raise(&log->newest_put, read_version(file, PUT_MAGIC, PUT_AT, slot.ceiling));
+    log->clock_sequence = oc_max(slot.sequence, read_time(file).sequence);
+    oc_hlc_resume(&log->hlc, slot.ceiling);
     return 0;
 }
 
-/* The last process's mark stays while anything is unsynced. With keep_outdated it is always there,
- * for a later start without that. */
-static void resume_replaced(struct oc_seglog *log, uint64_t newest_version) {
-    struct oc_replaced *r = &log->replaced;
+/* clock_mu held. */
+static int write_first_ceiling(struct oc_seglog *log, uint64_t wall_ns, struct oc_error *err) {
+    uint64_t ceiling = oc_hlc_new_ceiling(&log->hlc, wall_ns);
+    bool both = oc_n_get(&log->cut_off) != 0 || log->clock_detailed || log->cfg.keep_outdated ||
+                oc_n_get(&log->odd_from) == 0;
 
-    if (oc_log_pos_compare(log->durable, log->end) >= 0) {
-        atomic_store(&log->durable_version, newest_version);
-        r->in_clock = false;
-    } else if (r->in_clock) {
-        atomic_store(&r->newest, newest_version);
+    if (oc_n_get(&log->odd_from) == 0) {
+        atomic_store(&log->odd_from, log->hlc.last + 1);
     }
-    if (log->cfg.keep_outdated && !log->cfg.ack_after_sync) {
-        r->in_clock = true;
-        atomic_store(&r->marked, true);
+    int rc = write_clock(log, ceiling, log->durable, err);
+
+    if (rc == 0 && both) {
+        rc = write_clock(log, ceiling, log->durable, err);
     }
+    if (rc == 0) {
+        oc_hlc_raise(&log->hlc, ceiling);
+    }
+    return rc;
 }
 
 int oc_vclock_open(struct oc_seglog *log, uint64_t newest_version, struct oc_error *err) {
     struct oc_now now = oc_clock_now(log->cfg.clock);
-    struct oc_clock_slot slot;
-    struct time_slot t;
     const struct oc_disk *disk = log->disk;
     int rc = disk->open(disk->ctx, "CLOCK", OC_OPEN_CREATE, &log->clock_file, err);
 
@@ -535,31 +588,16 @@ int oc_vclock_open(struct oc_seglog *log, uint64_t newest_version, struct oc_err
      * now is written below all the same, or is the error there. */
     (void)disk->reserve(log->clock_file, FILE_BYTES, NULL);
     pthread_mutex_lock(&log->clock_mu);
-    rc = read_clock(log, &slot, &t, err);
+    rc = read_clock(log, newest_version, err);
     if (rc == 0) {
-        (void)time_at_least(log, &now, t.wall_us);
-        log->clock_sequence = slot.sequence > t.sequence ? slot.sequence : t.sequence;
-        oc_hlc_resume(&log->hlc, slot.ceiling);
         oc_hlc_see(&log->hlc, newest_version);
         oc_hlc_see(&log->hlc, oc_n_get(&log->cut_off));
         log->last_written = newest_version;
-        (void)oc_vclock_time_s(log, &now);
         /* Distinct for every start, whatever the seed: salts and file ids are never repeated. */
         oc_rng_init(&log->rng, log->cfg.seed ^ (log->hlc.last * UINT64_C(0x9e3779b97f4a7c15)));
-        atomic_store(&log->next_file, log->hlc.last > oc_hlc_at(now.wall_ns)
-                                          ? log->hlc.last
-                                          : oc_hlc_at(now.wall_ns));
+        atomic_store(&log->next_file, oc_max(log->hlc.last, oc_hlc_at(now.wall_ns)));
         log->found_files = atomic_load(&log->next_file);
-        uint64_t ceiling = oc_hlc_new_ceiling(&log->hlc, now.wall_ns);
-
-        resume_replaced(log, newest_version);
-        rc = write_clock(log, ceiling, log->durable, err);
-        if (rc == 0 && (oc_n_get(&log->cut_off) != 0 || log->clock_detailed)) {
-            rc = write_clock(log, ceiling, log->durable, err); /* into both slots */
-        }
-        if (rc == 0) {
-            oc_hlc_raise(&log->hlc, ceiling);
-        }
+        rc = write_first_ceiling(log, now.wall_ns, err);
     }
     pthread_mutex_unlock(&log->clock_mu);
     /* CLOCK may be new, or the last process may have died just after it renamed a checkpoint.
@@ -570,44 +608,16 @@ int oc_vclock_open(struct oc_seglog *log, uint64_t newest_version, struct oc_err
     return rc;
 }
 
-/* Nothing is appended meanwhile, so that every later version has the corrected time. The sweep may
- * remove values without a tombstone once they count as expired, so CLOCK must say that first. */
-static void correct_time(struct oc_seglog *log) {
-    struct oc_now now = oc_clock_now(log->cfg.clock);
-    uint64_t wall_us = now.wall_ns / OC_NS_PER_US;
+int oc_vclock_set_safe(struct oc_seglog *log) {
+    int rc = 0;
 
-    if (time_us(log, &now) <= wall_us + STEP_MAX_US) {
-        return;
-    }
-    pthread_mutex_lock(&log->append_mu);
     pthread_mutex_lock(&log->clock_mu);
-    log->clock_expired = log->hlc.last;
-    if (oc_vclock_write(log, log->durable) == 0) {
-        atomic_store(&log->expired_through, log->clock_expired);
-        atomic_store(&log->time_durable_us, wall_us);
-        atomic_store(&log->time_ahead_us, (int64_t)wall_us - slowed_us(&now));
-        oc_n_add(&log->clock_corrections, 1);
-        (void)oc_vclock_write(log, log->durable); /* or the next start corrects it again */
-    }
-    pthread_mutex_unlock(&log->clock_mu);
-    pthread_mutex_unlock(&log->append_mu);
-}
-
-void oc_vclock_settled(struct oc_seglog *log) {
-    struct oc_replaced *r = &log->replaced;
-    bool synced = oc_n_get(&r->newest) <= oc_n_get(&log->durable_version);
-
-    correct_time(log);
-    if (log->cfg.ack_after_sync && (!log->clock_safe || r->in_clock)) {
+    if (!log->clock_safe) {
         log->clock_safe = true;
-    } else if (!r->in_clock || !synced || log->cfg.keep_outdated) {
-        return;
+        rc = write_one(log, log->clock_marked);
     }
-    r->in_clock = false;
-    r->cleared = oc_n_get(&r->newest);
-    pthread_mutex_lock(&log->clock_mu);
-    (void)oc_vclock_write(log, log->durable); /* or with the next ceiling */
     pthread_mutex_unlock(&log->clock_mu);
+    return rc;
 }
 
 void oc_vclock_close(struct oc_seglog *log, bool clean) {
@@ -622,7 +632,6 @@ void oc_vclock_close(struct oc_seglog *log, bool clean) {
         }
         pthread_mutex_lock(&log->clock_mu);
         log->clock_safe = log->clock_safe || oc_log_pos_compare(log->durable, log->end) >= 0;
-        log->replaced.in_clock = log->replaced.in_clock && !log->clock_safe;
         /* Failing leaves the higher ceiling: the next start only skips some versions. */
         (void)write_clock(log, log->hlc.last, log->durable, NULL);
         pthread_mutex_unlock(&log->clock_mu);
@@ -648,7 +657,7 @@ int oc_vclock_next(struct oc_seglog *log, uint64_t *ret) {
 
 /* What the version of a record with an expiry says about its TTL. */
 struct ttl_source {
-    bool recorded; /* false before the directory's first default TTL */
+    bool recorded; /* false for a record of an earlier release */
     bool by_default;
 };
 
@@ -665,10 +674,6 @@ static struct ttl_source decode_ttl_source(struct oc_seglog *log, uint64_t versi
 int oc_vclock_next_expiring(struct oc_seglog *log, bool by_default, uint64_t *ret) {
     int rc = oc_vclock_next(log, ret);
 
-    if (rc == 0 && by_default && oc_n_get(&log->odd_from) == 0) {
-        atomic_store(&log->odd_from, *ret);
-        (void)oc_vclock_mark_twice(log, (struct oc_log_pos){0, 0}); /* or with the next ceiling */
-    }
     while (rc == 0) {
         struct ttl_source source = decode_ttl_source(log, *ret);
 
@@ -689,7 +694,7 @@ uint16_t oc_vclock_detail(struct oc_seglog *log, uint64_t version, uint32_t at_s
 
 int oc_vclock_persist(struct oc_seglog *log) {
     pthread_mutex_lock(&log->clock_mu);
-    int rc = oc_vclock_write(log, log->clock_marked);
+    int rc = write_one(log, log->clock_marked);
     pthread_mutex_unlock(&log->clock_mu);
     return rc;
 }
@@ -705,8 +710,7 @@ int oc_vclock_keep_newest_put(struct oc_seglog *log, uint64_t through) {
 
 int oc_vclock_mark_twice(struct oc_seglog *log, struct oc_log_pos durable) {
     pthread_mutex_lock(&log->clock_mu);
-    int rc = oc_vclock_write(log, durable);
-    rc = rc == 0 ? oc_vclock_write(log, durable) : rc;
+    int rc = oc_vclock_write_both(log, durable);
     pthread_mutex_unlock(&log->clock_mu);
     return rc;
 }
@@ -721,7 +725,6 @@ int oc_vclock_set_detailed(struct oc_seglog *log) {
 void oc_vclock_tick(struct oc_seglog *log) {
     struct oc_now now = oc_clock_now(log->cfg.clock);
 
-    correct_time(log);
     pthread_mutex_lock(&log->append_mu);
     /* The next start takes file ids from the ceiling on, so it must stay above these too. The
      * newest version of a store that was never written must stay 0. */

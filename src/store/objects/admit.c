@@ -160,8 +160,8 @@ static uint64_t newest_in_flight(struct oc_objects *s, struct oc_batch *own, str
     return newest;
 }
 
-bool oc_admit_in_flight(struct oc_objects *s, struct oc_batch *b, struct oc_write *w) {
-    return newest_in_flight(s, b, w, false) != 0;
+uint64_t oc_admit_in_flight(struct oc_objects *s, struct oc_batch *b, struct oc_write *w) {
+    return newest_in_flight(s, b, w, false);
 }
 
 /* ---- conditions ---- */

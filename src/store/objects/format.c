@@ -279,20 +279,19 @@ int oc_store_format_open(const struct oc_disk *disk, uint32_t *ret_format, struc
 }
 
 int oc_store_format_allow_details(struct oc_objects *s) {
-    if (s->format == OC_FORMAT_DETAILED) {
-        return 0;
-    }
-    int rc = upgrade(s->cfg.disk, OC_FORMAT_DETAILED, NULL);
+    int rc = 0;
 
-    if (rc != 0) {
-        oc_n_add(&s->log.n.write_failures, 1);
-        return rc;
+    pthread_mutex_lock(&s->format_mu);
+    if (atomic_load(&s->format) != OC_FORMAT_DETAILED) {
+        rc = upgrade(s->cfg.disk, OC_FORMAT_DETAILED, NULL);
+        oc_n_add(&s->log.n.write_failures, rc != 0);
+        /* A release of format 2 takes the 3 for a flipped bit unless CLOCK confirms it. It would
+         * then skip the new records as damage. */
+        rc = rc == 0 ? oc_vclock_set_detailed(&s->log) : rc;
     }
-    /* A release of format 2 takes the 3 for a flipped bit unless CLOCK confirms it. It would then
-     * skip the new records as damage. */
-    rc = oc_vclock_set_detailed(&s->log);
     if (rc == 0) {
-        s->format = OC_FORMAT_DETAILED;
+        atomic_store(&s->format, OC_FORMAT_DETAILED);
     }
+    pthread_mutex_unlock(&s->format_mu);
     return rc;
 }

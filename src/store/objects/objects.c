@@ -51,6 +51,7 @@ static void store_free(struct oc_objects *s) {
     free(s->shards);
     free(s->sweep);
     pthread_mutex_destroy(&s->sweep_mu);
+    pthread_mutex_destroy(&s->format_mu);
     pthread_mutex_destroy(&s->upload_limit.mu);
     free(s->dump);
     s->magic = 0;
@@ -116,12 +117,17 @@ int oc_objects_open(const struct oc_objects_config *cfg, struct oc_objects **ret
     s->cfg = *cfg;
     fill_in(&s->cfg);
     pthread_mutex_init(&s->sweep_mu, NULL);
+    pthread_mutex_init(&s->format_mu, NULL);
     pthread_mutex_init(&s->upload_limit.mu, NULL);
+    oc_list_init(&s->upload_limit.uploads);
     if ((s->cfg.shards & (s->cfg.shards - 1)) != 0 || s->cfg.shards > OC_SHARDS_MAX) {
         rc = oc_error_set(err, OC_E_INVALID, "%u shards: must be a power of two up to %u",
                           s->cfg.shards, OC_SHARDS_MAX);
     } else {
-        rc = oc_store_format_open(cfg->disk, &s->format, err);
+        uint32_t format = 0;
+
+        rc = oc_store_format_open(cfg->disk, &format, err);
+        atomic_init(&s->format, format);
     }
     if (oc_reclaim_init(s) != 0 && rc == 0) {
         rc = oc_error_set(err, OC_E_EXHAUSTED, "out of memory for reclaiming space");
@@ -144,7 +150,8 @@ int oc_objects_open(const struct oc_objects_config *cfg, struct oc_objects **ret
                                        .max_disk_bytes = cfg->max_disk_bytes,
                                        .max_open_files = s->cfg.max_open_files,
                                        .reclaim = cfg->reclaim,
-                                       .keep_outdated = cfg->keep_outdated};
+                                       .keep_outdated = cfg->keep_outdated,
+                                       .marks_all = cfg->marks_all};
 
         rc = oc_seglog_init(&s->log, &log, err);
         s->log.clock_detailed = s->format == OC_FORMAT_DETAILED;
@@ -362,7 +369,8 @@ void oc_objects_stats(struct oc_objects *s, struct oc_objects_stats *ret) {
         .recovery_ms = oc_n_get(&s->recovery_ms),
         .cut_bytes = oc_n_get(&log->n.cut_bytes),
         .outdated = s->load.outdated,
-        .clock_corrections = oc_n_get(&log->clock_corrections),
+        .clock_corrections = oc_n_get(&log->time.corrections),
+        .mark_updates = oc_n_get(&log->replaced.updates),
     };
     segment_stats(s, ret);
     reclaim_stats(s, ret);

@@ -5,15 +5,15 @@
  * their numbers.
  *
  * Threading: every function may be called from any thread unless it says otherwise. Functions
- * marked BLOCKS do device I/O and belong on a mover or background thread; oc_objects_commit writes
- * to the page cache inline (and blocks only under -sync always, see there).
+ * marked BLOCKS do device I/O and belong on a mover or background thread; oc_objects_try_commit
+ * writes to the page cache inline.
  *
  * Every entry has two numbers. Its sequence number (`seq`) is its place in this store's log. Its
  * stamp
  * (`version` in the structs below) orders the writes of one key across nodes.
  *
  * Time is passed in. Expiry follows the wall clock, and a clock that steps back never revives a
- * key (log/vclock.c). */
+ * key (log/expiry_time.c). */
 #ifndef OC_STORE_OBJECTS_H
 #define OC_STORE_OBJECTS_H
 
@@ -70,6 +70,8 @@ struct oc_objects_config {
     bool stamped;
     /* After lost writes, keep the values that those may have overwritten or deleted. */
     bool keep_outdated;
+    /* After lost writes other nodes refill this one, so no write waits for a mark of its key. */
+    bool marks_all;
 };
 
 struct oc_objects;
@@ -93,6 +95,13 @@ void oc_objects_load_progress(struct oc_objects *s, struct oc_load_progress *ret
 /* Flush, sync, write a checkpoint, free. No call may be in progress. `clean` false: free only, as
  * after a crash (the simulator). BLOCKS. */
 void oc_objects_close(struct oc_objects *s, bool clean);
+
+/* The process is about to end. From now on a write is acknowledged only once it is durable. The
+ * next tick, or the second function on the tick's thread, syncs the earlier ones and records that,
+ * so that a kill and a power loss then cost nothing. With marks_all, neither does anything. The
+ * second BLOCKS. */
+void oc_objects_begin_stop(struct oc_objects *s);
+void oc_objects_sync_for_stop(struct oc_objects *s);
 
 /* Periodic work: interval syncs, deferred unlinks, checkpoints, expiry sweep, version ceiling. Call
  * about every 100 ms from ONE background thread. BLOCKS. */
@@ -125,16 +134,14 @@ uint64_t oc_objects_newest_stamp(struct oc_objects *s);
  * puts raise it, and it falls only if they are lost. So it tells whether a copy of the directory
  * lacks one. It can be too great after a run of an earlier release. No lock. */
 uint64_t oc_objects_newest_put(struct oc_objects *s);
-/* How often the replace mark was set (log/replaced.c). It survives any crash or power loss. A copy
- * of the directory without the mark has a lower number if it lacks an acknowledged overwrite or
- * delete. It stands still with OC_SYNC_ALWAYS or keep_outdated. No lock. */
-uint64_t oc_objects_marks(const struct oc_objects *s);
 /* After load: acknowledged writes may be missing, because the last process did not stop cleanly
  * before a reboot and ran without OC_SYNC_ALWAYS, or because the log is damaged. A stamped store
  * says so at every start until the loss is acknowledged. */
 bool oc_objects_lost_writes(struct oc_objects *s);
-/* Later starts do not report this loss, or the same damage. The first call after a loss BLOCKS. */
+/* Later starts do not report this loss, or the same damage. The first call after a loss BLOCKS. The
+ * second function is for an event loop, and leaves that to the next tick. */
 void oc_objects_acknowledge_loss(struct oc_objects *s);
+void oc_objects_acknowledge_loss_soon(struct oc_objects *s);
 /* From now on values with a sequence number up to this one are answered as if they were not there.
  * Only those below a floor that was set `for_good`, which never sinks, are removed from the disk as
  * well (by the tick, with tombstones); any other floor may be lowered again. 0, the initial one,
@@ -191,13 +198,14 @@ struct oc_write {
     bool contended, was_absent;
     /* After commit: the stamp and the sequence number, or 0 when nothing was written. */
     uint64_t version, seq;
-    bool superseded; /* after commit: not admitted; result is 0, and what beat it is published */
+    bool superseded;  /* after commit: not admitted; result is 0, and what beat it is published */
+    bool unconfirmed; /* after oc_objects_try_commit: see there */
     /* internal: */
-    bool evicts;   /* a deletion whose entry the guard remembers */
-    bool replaces; /* its loss could uncover an older value */
+    bool evicts; /* a deletion whose entry the guard remembers */
     uint32_t segment, value_crc;
     uint64_t offset, hash;
     uint64_t beaten_by; /* the sequence number of a write in flight */
+    uint64_t follows;   /* that of a put of its key that was in flight at its append; 0: none */
     struct oc_write *next_chained;
 };
 
@@ -210,6 +218,7 @@ struct oc_batch {
     /* internal: the writes up to `chained` by hash; NULL: `chains` is not set up */
     struct oc_list *chained;
     bool deletes; /* internal: some of the writes are deletions */
+    bool marked;  /* internal: oc_replaced_covers_all has held */
     struct oc_write *chains[OC_BATCH_CHAINS];
 };
 #define OC_BATCH_BYTES (1u << 20)
@@ -218,15 +227,30 @@ void oc_batch_init(struct oc_batch *b);
 void oc_batch_add(struct oc_batch *b, struct oc_write *w);
 
 /* append + publish: on return every write of the batch has its result and, when 0, is readable and
- * acknowledged to the mode's promise. Under OC_SYNC_ALWAYS this waits for the device: call it from
- * a mover there. The batch is empty afterwards; the writes are the caller's. Returns the number
- * that failed. */
+ * acknowledged to the mode's promise. The batch is empty afterwards; the writes are the caller's.
+ * Returns the number that failed. BLOCKS. */
 size_t oc_objects_commit(struct oc_objects *s, struct oc_batch *b);
+/* The same for an event loop: it waits for no sync. False: the batch needs one first, and is left
+ * to oc_objects_commit. A write that comes back `unconfirmed` is readable, but may be acknowledged
+ * only after a later oc_objects_confirm has returned 0; if that fails, its outcome is unknown. */
+bool oc_objects_try_commit(struct oc_objects *s, struct oc_batch *b);
+int oc_objects_confirm(struct oc_objects *s); /* BLOCKS */
 /* The two halves, so that the simulator can interleave writers between them. Unlike commit,
  * publish does not wait for another batch: a write that is beaten by one in flight gets OC_AGAIN.
  */
 void oc_objects_append(struct oc_objects *s, struct oc_batch *b);
 size_t oc_objects_publish(struct oc_objects *s, struct oc_batch *b);
+
+/* ---- removing every value without a record for each ---- */
+struct oc_clearing;
+/* Whether the store has so many keys that this is faster than to delete them. No lock. */
+bool oc_objects_clearing_pays(struct oc_objects *s);
+/* No later start finds a value that was written before this call. BLOCKS. */
+int oc_clearing_begin(struct oc_objects *s, struct oc_clearing **ret);
+/* Removes some more of those from the index, and adds the live ones to *removed. False: it has
+ * ended. A value that is being rewritten stays, for the caller to delete. BLOCKS, shortly. */
+bool oc_clearing_next(struct oc_clearing *c, uint64_t *removed);
+void oc_clearing_free(struct oc_clearing *c);
 
 /* ---- large writes: chunks go to a value file as they arrive; nothing is visible until committed
  * ---- */
@@ -248,8 +272,10 @@ int oc_upload_finish(struct oc_upload *u, struct oc_error *err);
  * it with OC_WRITE_IF_VERSION; the result is OC_E_PRECONDITION if that version is not in a file.
  * NULL: out of memory. */
 struct oc_upload *oc_upload_same(struct oc_objects *s);
-/* Could a value of so many bytes be stored at all? */
+/* Could a value of so many bytes be stored at all? The second: once other files leave the volume.
+ */
 bool oc_objects_fits(struct oc_objects *s, uint64_t value_len);
+bool oc_objects_could_fit(struct oc_objects *s, uint64_t value_len);
 uint64_t oc_upload_len(const struct oc_upload *u);
 /* Drop it: removes the file unless it was committed (or may have been: a failed commit is an
  * unknown outcome). Always the last call for an upload. BLOCKS. */
@@ -424,7 +450,8 @@ struct oc_objects_stats {
     uint64_t inode_shortages; /* creates that failed for lack of inodes */
     uint64_t
         outdated; /* values that the start dropped, because lost writes may have replaced them */
-    uint64_t clock_corrections; /* steps back that made values expire */
+    uint64_t clock_corrections; /* steps back that moved the expiry of values */
+    uint64_t mark_updates;      /* changes of the replace marks, each of two syncs */
 };
 void oc_objects_stats(struct oc_objects *s, struct oc_objects_stats *ret);
 /* For tests: are the live bytes of every segment what a walk of the index says? Nothing else may

@@ -76,7 +76,8 @@ static int serve(struct oc_objects *s, struct oc_shard *shard, const struct oc_t
                               .seq = hit->version,
                               .len = hit->len - hit->type_len,
                               .type_len = hit->type_len,
-                              .expires_at_s = hit->expires_at_s,
+                              .expires_at_s =
+                                  oc_time_expiry_s(&s->log, hit->version, hit->expires_at_s),
                               .expiry_detail = hit->expiry_detail,
                               .flags = hit->len > OC_INLINE_MAX ? OC_ENTRY_FILE : 0};
     return 0;
@@ -171,11 +172,11 @@ void oc_hot_done(struct oc_hot *hot) {
 
 /* ---- admission of what was read from disk ---- */
 
-/* The mutex is held: does the index still name this version? */
-static bool still_named(const struct oc_shard *shard, struct oc_span key, uint64_t version) {
-    struct oc_entry e;
-
-    return oc_index_find(shard->index, key, &e) && e.version == version && is_live(&e);
+/* The mutex is held: does the index still name this version? Memory takes the expiry from *e,
+ * because that of an object includes the clock's steps. */
+static bool still_named(const struct oc_shard *shard, struct oc_span key, uint64_t version,
+                        struct oc_entry *e) {
+    return oc_index_find(shard->index, key, e) && e->version == version && is_live(e);
 }
 
 static uint64_t stored_len(const struct oc_object *obj) {
@@ -204,10 +205,11 @@ static void body_end(struct oc_objects *s, struct oc_span key, const struct oc_o
                      struct oc_tier_body *body) {
     uint64_t hash = oc_hash_key(key);
     struct oc_shard *shard = oc_shard_at(s, hash);
+    struct oc_entry e;
 
     pthread_mutex_lock(&shard->mu);
-    if (still_named(shard, key, obj->seq)) {
-        oc_tier_put_body(shard->hot, hash, key, obj->seq, obj->version, obj->expires_at_s,
+    if (still_named(shard, key, obj->seq, &e)) {
+        oc_tier_put_body(shard->hot, hash, key, obj->seq, obj->version, e.expires_at_s,
                          obj->expiry_detail, obj->type_len, OC_TAKE(body));
     }
     pthread_mutex_unlock(&shard->mu);
@@ -233,10 +235,11 @@ void oc_hot_admit(struct oc_objects *s, struct oc_span key, const struct oc_obje
     }
     uint64_t hash = oc_hash_key(key);
     struct oc_shard *shard = oc_shard_at(s, hash);
+    struct oc_entry e;
 
     pthread_mutex_lock(&shard->mu);
-    if (still_named(shard, key, obj->seq)) {
-        oc_tier_put(shard->hot, hash, key, obj->seq, obj->version, obj->expires_at_s,
+    if (still_named(shard, key, obj->seq, &e)) {
+        oc_tier_put(shard->hot, hash, key, obj->seq, obj->version, e.expires_at_s,
                     obj->expiry_detail, obj->type_len, value);
     }
     pthread_mutex_unlock(&shard->mu);

@@ -73,10 +73,10 @@ static int remember(struct list_cursor *c, struct oc_span key, bool exclusive) {
 }
 
 static bool is_live(const struct key_listing *l, const struct oc_entry *e) {
+    uint32_t at_s = oc_time_expiry_s(&l->s->log, e->version, e->expires_at_s);
+
     return (e->flags & (OC_ENTRY_TOMBSTONE | OC_ENTRY_LOST)) == 0 && e->marker == 0 &&
-           (e->expires_at_s == 0 || (l->now_ms < oc_expiry_ms(e->expires_at_s, e->expiry_detail) &&
-                                     !oc_objects_ttl_void(l->s, e->version))) &&
-           e->version > l->floor;
+           (at_s == 0 || l->now_ms < oc_expiry_ms(at_s, e->expiry_detail)) && e->version > l->floor;
 }
 
 static int grow(struct list_cursor *c, size_t need) {
@@ -249,7 +249,7 @@ static int merge(struct key_listing *l, size_t limit,
             return 0;
         }
         count++;
-        oc_object_of(&i->entry, &obj);
+        oc_object_of(l->s, &i->entry, &obj);
         bool stop = each(arg, key_of(i), &obj) != 0;
         int rc = advance(l);
         if (rc != 0 || stop) {

@@ -372,14 +372,24 @@ static void note_missing_records(struct oc_seglog *log, const struct oc_recovery
     }
 }
 
-/* Drops the values that a lost write may have replaced. */
+/* Drops the values that a lost write may have replaced, or leaves them to oc_load_drop_marked. */
 static int drop_outdated(struct oc_objects *s, const struct oc_recovery *rec) {
     struct oc_seglog *log = &s->log;
-    uint64_t by_damage = oc_min(oc_n_get(&log->outdated), rec->newest_version);
-    uint64_t version = oc_max(by_damage, oc_vclock_outdated(log, rec->newest_version));
+    uint64_t version = oc_min(oc_n_get(&log->outdated), rec->newest_version); /* by damage */
+    struct oc_mark_set marks;
+    uint64_t every = oc_vclock_lost_marks(log, rec->newest_version, &marks);
+    /* A tombstone needs the key, which the index may then lack. */
+    bool incomplete = atomic_load(&log->suspect) || rec->doubt != 0;
 
-    atomic_store(&log->outdated, s->cfg.keep_outdated ? 0 : version);
-    return oc_load_drop_outdated(s, oc_n_get(&log->outdated));
+    if (s->cfg.keep_outdated) {
+        version = 0;
+    } else if (marks.from == OC_MARKS_ALL || (incomplete && !oc_mark_set_is_empty(&marks))) {
+        version = every;
+    } else {
+        log->replaced.lost = marks;
+    }
+    atomic_store(&log->outdated, version);
+    return oc_load_drop_outdated(s, version);
 }
 
 static int load(struct loader *l, struct oc_error *err) {
@@ -433,6 +443,21 @@ static int load(struct loader *l, struct oc_error *err) {
     return rc;
 }
 
+/* The store can take writes now. */
+static int settle(struct oc_objects *s, struct oc_error *err) {
+    oc_time_correct(&s->log);
+    s->round_began_s = oc_time_durable_s(&s->log);
+    oc_admit_start(s);
+    int rc = oc_load_drop_marked(s, err);
+
+    if (rc == 0 && s->cfg.sync == OC_SYNC_ALWAYS) {
+        (void)oc_vclock_set_safe(&s->log); /* or with the next ceiling */
+    } else if (rc == 0) {
+        oc_replaced_clear(&s->log);
+    }
+    return rc;
+}
+
 int oc_objects_load(struct oc_objects *s, struct oc_error *err) {
     struct loader l = {.s = s, .threads = choose_threads(s)};
     uint64_t first_cap = oc_n_get(&s->log.space.cap);
@@ -460,9 +485,8 @@ int oc_objects_load(struct oc_objects *s, struct oc_error *err) {
     s->last_space_ns = end_ns;
     s->loaded = rc == 0;
     if (s->loaded) {
-        oc_vclock_settled(&s->log);
-        s->round_began_s = oc_vclock_durable_s(&s->log);
-        oc_admit_start(s);
+        rc = settle(s, err);
+        s->loaded = rc == 0;
     }
     return rc;
 }

@@ -11,29 +11,30 @@
 
 #define MOVED_TRIES 3
 
-void oc_object_of(const struct oc_entry *e, struct oc_object *ret) {
-    *ret = (struct oc_object){.version = oc_entry_stamp(e),
-                              .seq = e->version,
-                              .kind = (enum oc_object_kind)e->marker,
-                              .len = e->value_len - e->type_len,
-                              .type_len = e->type_len,
-                              .expires_at_s = e->expires_at_s,
-                              .expiry_detail = e->expiry_detail,
-                              .segment = e->segment,
-                              .offset = e->offset,
-                              .flags = e->flags};
+void oc_object_of(struct oc_objects *s, const struct oc_entry *e, struct oc_object *ret) {
+    *ret =
+        (struct oc_object){.version = oc_entry_stamp(e),
+                           .seq = e->version,
+                           .kind = (enum oc_object_kind)e->marker,
+                           .len = e->value_len - e->type_len,
+                           .type_len = e->type_len,
+                           .expires_at_s = oc_time_expiry_s(&s->log, e->version, e->expires_at_s),
+                           .expiry_detail = e->expiry_detail,
+                           .segment = e->segment,
+                           .offset = e->offset,
+                           .flags = e->flags};
 }
 
 uint64_t oc_objects_time_ms(struct oc_objects *s) {
     struct oc_now now = oc_clock_now(s->cfg.clock);
 
-    return oc_vclock_time_ms(&s->log, &now);
+    return oc_time_us(&s->log, &now) / 1000;
 }
 
 uint32_t oc_objects_time_s(struct oc_objects *s) {
     struct oc_now now = oc_clock_now(s->cfg.clock);
 
-    return oc_vclock_time_s(&s->log, &now);
+    return oc_time_s(&s->log, &now);
 }
 
 uint64_t oc_objects_newest_version(struct oc_objects *s) {
@@ -51,10 +52,6 @@ uint64_t oc_objects_newest_put(struct oc_objects *s) {
     return atomic_load(&s->log.newest_put);
 }
 
-uint64_t oc_objects_marks(const struct oc_objects *s) {
-    return atomic_load(&s->log.replaced.marks);
-}
-
 bool oc_objects_lost_writes(struct oc_objects *s) {
     OC_CHECK(s->loaded);
     return s->log.lost_writes;
@@ -63,6 +60,12 @@ bool oc_objects_lost_writes(struct oc_objects *s) {
 void oc_objects_acknowledge_loss(struct oc_objects *s) {
     if (atomic_exchange(&s->log.loss_pending, false)) {
         (void)oc_vclock_persist(&s->log); /* or with the next ceiling */
+    }
+}
+
+void oc_objects_acknowledge_loss_soon(struct oc_objects *s) {
+    if (atomic_exchange(&s->log.loss_pending, false)) {
+        atomic_store(&s->log.clock_due, true);
     }
 }
 
@@ -84,7 +87,7 @@ int oc_objects_found(struct oc_objects *s, bool there, const struct oc_entry *e,
     if (!there || e->marker != 0 || !is_live(s, e)) {
         return OC_E_NOT_FOUND;
     }
-    oc_object_of(e, ret);
+    oc_object_of(s, e, ret);
     return 0;
 }
 
@@ -96,7 +99,7 @@ int oc_objects_peeked(struct oc_objects *s, struct oc_shard *shard, struct oc_sp
         return OC_E_NOT_FOUND;
     }
     oc_entry_add_reads(&with_reads, oc_hot_reads(shard, key));
-    oc_object_of(e, ret);
+    oc_object_of(s, e, ret);
     ret->reads = (uint8_t)((with_reads.flags & OC_ENTRY_READS) / OC_ENTRY_READ);
     ret->quiet = true;
     return 0;

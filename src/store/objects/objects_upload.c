@@ -64,15 +64,16 @@ int oc_upload_write(struct oc_upload *u, const void *bytes, size_t len, struct o
     OC_CHECK(!u->finished);
     struct oc_objects *s = u->store;
     uint64_t unplanned = oc_excess(u->file.len + len, u->expected);
+    int rc = unplanned > u->unplanned ? oc_upload_limit_take(u, unplanned - u->unplanned) : 0;
 
-    if (unplanned > u->unplanned) {
-        if (!oc_upload_limit_take(s, unplanned - u->unplanned)) {
-            return oc_error_set(err, OC_E_RANGE, "uploads of unknown length take too much space");
-        }
-        u->unplanned = unplanned;
+    if (rc == OC_E_RANGE) {
+        return oc_error_set(err, rc, "uploads of unknown length take too much space");
+    }
+    if (rc != 0) {
+        return rc;
     }
     stop_waiting(u);
-    int rc = oc_valfile_append(&u->file, bytes, len, err);
+    rc = oc_valfile_append(&u->file, bytes, len, err);
 
     if (u->file.refused) {
         atomic_fetch_add(&s->uploads_waiting, 1);
@@ -83,6 +84,16 @@ int oc_upload_write(struct oc_upload *u, const void *bytes, size_t len, struct o
     return rc;
 }
 
+/* The log needs a segment too, and some space is kept back. */
+static bool fits_in(struct oc_objects *s, uint64_t value_len, uint64_t cap) {
+    return value_len <= OC_FILE_LEN_MAX &&
+           oc_valfile_bytes(value_len) + s->log.space.moves + s->log.segment_bytes <= cap;
+}
+
+bool oc_objects_could_fit(struct oc_objects *s, uint64_t value_len) {
+    return fits_in(s, value_len, oc_max(s->log.space.size, oc_n_get(&s->log.space.cap)));
+}
+
 bool oc_objects_fits(struct oc_objects *s, uint64_t value_len) {
     uint64_t cap = oc_n_get(&s->log.space.cap);
 
@@ -90,9 +101,7 @@ bool oc_objects_fits(struct oc_objects *s, uint64_t value_len) {
     if (!s->cfg.reclaim) {
         return true; /* it is told by the write that does not fit */
     }
-    /* The log needs a segment too, and some space is kept back. */
-    bool fits = value_len <= OC_FILE_LEN_MAX &&
-                oc_valfile_bytes(value_len) + s->log.space.moves + s->log.segment_bytes <= cap;
+    bool fits = fits_in(s, value_len, cap);
 
     oc_n_add(&s->reclaim.refused, !fits);
     return fits;
@@ -119,7 +128,7 @@ uint64_t oc_upload_len(const struct oc_upload *u) {
 static void release(struct oc_upload *u) {
     if (!u->same) {
         stop_waiting(u);
-        oc_upload_limit_give(u->store, u->unplanned);
+        oc_upload_limit_give(u);
         atomic_fetch_sub(&u->store->uploads, 1);
     }
     u->magic = 0;

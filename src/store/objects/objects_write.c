@@ -77,7 +77,7 @@ static bool is_newest(struct oc_objects *s, struct oc_batch *b, struct oc_write 
     struct oc_shard *shard = oc_shard_at(s, w->hash);
     struct oc_entry e;
 
-    if (oc_admit_in_flight(s, b, w)) {
+    if (oc_admit_in_flight(s, b, w) != 0) {
         return false;
     }
     pthread_mutex_lock(&shard->mu);
@@ -117,12 +117,12 @@ static size_t prepare(struct oc_objects *s, struct oc_batch *b) {
 
     memset(b->flight.filter, 0, sizeof b->flight.filter);
     b->chained = NULL;
-    b->deletes = false;
+    b->deletes = b->marked = false;
     oc_list_each (l, &b->writes) {
         struct oc_write *w = write_of(l);
 
-        w->version = w->seq = w->beaten_by = 0;
-        w->superseded = w->contended = w->was_absent = w->replaces = false;
+        w->version = w->seq = w->beaten_by = w->follows = 0;
+        w->superseded = w->contended = w->was_absent = w->unconfirmed = false;
         w->segment = 0;
         w->result = check_write(w);
         if (w->result == 0 && !w->is_delete && index_full) {
@@ -236,9 +236,12 @@ static void append_one(struct oc_objects *s, struct oc_batch *b, struct oc_write
         w->version = w->seq;
         return;
     }
-    if (oc_expiry_stored(r.expiry_detail) != 0 && oc_store_format_allow_details(s) != 0) {
-        w->result = OC_E_UNAVAILABLE;
+    if (oc_expiry_stored(r.expiry_detail) != 0 && atomic_load(&s->format) != OC_FORMAT_DETAILED) {
+        w->result = OC_E_UNAVAILABLE; /* the upgrade has failed */
         return;
+    }
+    if (s->cfg.sync != OC_SYNC_ALWAYS && oc_seglog_horizon(&s->log) < b->flight.first_version) {
+        w->follows = oc_admit_in_flight(s, b, w); /* an earlier batch may publish after this one */
     }
     w->result = oc_seglog_add(&s->log, &r, w);
     if (w->result == 0) {
@@ -251,7 +254,40 @@ static void append_one(struct oc_objects *s, struct oc_batch *b, struct oc_write
     }
 }
 
-void oc_objects_append(struct oc_objects *s, struct oc_batch *b) {
+static bool needs_details(struct oc_objects *s, struct oc_batch *b) {
+    if (atomic_load(&s->format) == OC_FORMAT_DETAILED) {
+        return false;
+    }
+    oc_list_each (l, &b->writes) {
+        const struct oc_write *w = write_of(l);
+
+        if (w->result == 0 && !w->is_delete && oc_expiry_stored(w->expiry_detail) != 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* The syncs that a batch may need first run outside the append mutex, which event loops take.
+ * False: it needs one, and may not wait. */
+static bool begin(struct oc_objects *s, struct oc_batch *b, size_t count, bool may_wait) {
+    if (needs_details(s, b)) {
+        if (!may_wait) {
+            return false;
+        }
+        (void)oc_store_format_allow_details(s); /* append_one sees a failure */
+    }
+    if (oc_seglog_begin(&s->log, &b->flight, count, write_failed)) {
+        return true;
+    }
+    if (!may_wait) {
+        return false;
+    }
+    oc_vclock_tick(&s->log);
+    return oc_seglog_begin(&s->log, &b->flight, 0, write_failed); /* each record sees a failure */
+}
+
+static bool append(struct oc_objects *s, struct oc_batch *b, bool may_wait) {
     struct oc_log_pos end;
     uint64_t epoch, bytes = 0;
 
@@ -259,9 +295,11 @@ void oc_objects_append(struct oc_objects *s, struct oc_batch *b) {
     OC_CHECK(s->loaded);
     size_t count = prepare(s, b);
     if (count == 0) {
-        return;
+        return true;
     }
-    oc_seglog_begin(&s->log, &b->flight, write_failed);
+    if (!begin(s, b, count, may_wait)) {
+        return false;
+    }
     oc_list_each (l, &b->writes) {
         struct oc_write *w = write_of(l);
 
@@ -287,6 +325,13 @@ void oc_objects_append(struct oc_objects *s, struct oc_batch *b) {
             }
         }
     }
+    return true;
+}
+
+void oc_objects_append(struct oc_objects *s, struct oc_batch *b) {
+    bool appended = append(s, b, true);
+
+    OC_CHECK(appended);
 }
 
 /* ---- publish ---- */
@@ -334,6 +379,70 @@ static bool may_return(struct oc_objects *s, const struct oc_shard *shard, uint6
            oc_departed_has(&shard->silent_evictions, hash, oc_n_get(&s->reclaim.segments));
 }
 
+/* With the shard's mutex (I41). `r` says which value could return if the write were lost. */
+static void mark(struct oc_objects *s, struct oc_batch *b, struct oc_write *w,
+                 struct oc_replacement r) {
+    b->marked = b->marked || oc_replaced_covers_all(&s->log);
+    if (b->marked || r.version <= oc_n_get(&s->log.durable_version) ||
+        atomic_load(&s->log.replaced.stopping)) {
+        return;
+    }
+    r.key = oc_mark_key(w->key);
+    w->unconfirmed = !oc_replaced_note(&s->log, r);
+}
+
+/* The same for a write whose key may have any older value on the disk, until the log as it ends now
+ * is durable. */
+static void mark_unknown(struct oc_objects *s, struct oc_batch *b, struct oc_write *w) {
+    mark(s, b, w,
+         (struct oc_replacement){.version = oc_n_get(&s->log.last_written), .from = OC_MARKS_ALL});
+}
+
+/* The same for a write that has taken the place of the entry `old`. */
+static void mark_replaced(struct oc_objects *s, struct oc_batch *b, struct oc_write *w,
+                          const struct oc_entry *old) {
+    struct oc_seglog *log = &s->log;
+    uint64_t durable = oc_n_get(&log->durable_version);
+    struct oc_replacement r = {.version = w->seq, .from = OC_MARKS_ALL};
+
+    if (old->version > durable) {
+        r.from = durable + 1;
+    }
+    if (old->marker == OC_OBJECT_DELETED ||
+        oc_time_has_expired_durably(log, old->version, old->expires_at_s)) {
+        /* It needs no mark, but the write that made it may still wait for one. */
+        w->unconfirmed = old->version > durable && atomic_load(&log->replaced.awaited);
+        return;
+    }
+    /* An expired value returns only with a clock that is behind. */
+    if (oc_objects_expired(s, old->version, old->expires_at_s, old->expiry_detail)) {
+        uint32_t at_s = oc_time_expiry_s(log, old->version, old->expires_at_s);
+
+        r.expired_s = oc_n_get(&log->time.unsaved_us) == 0 ? at_s : 0;
+    }
+    mark(s, b, w, r);
+}
+
+/* With the shard's mutex. `old` is the entry that the index had, or NULL. */
+static void mark_write(struct oc_objects *s, struct oc_batch *b, struct oc_write *w, bool applied,
+                       const struct oc_entry *old) {
+    struct oc_shard *shard = oc_shard_at(s, w->hash);
+
+    if (!w->evicts && !b->marked) {
+        bool in_order = applied && w->follows <= (old != NULL ? old->version : 0);
+
+        if (in_order && old != NULL && (old->flags & OC_ENTRY_TOMBSTONE) == 0) {
+            mark_replaced(s, b, w, old);
+        } else if (!in_order || (may_return(s, shard, w->hash) && !OC_PLANT(EVICTED_IS_NEW))) {
+            mark_unknown(s, b, w);
+        }
+    }
+    if (w->evicts || (w->is_delete && w->unconfirmed)) {
+        oc_departed_add(&shard->unsynced_evictions, w->hash, w->seq,
+                        oc_n_get(&s->log.durable_version));
+    }
+}
+
 /* Such a delete still leaves a tombstone, or a marker for the replicas. */
 static bool deletes_nothing(const struct oc_write *w, const struct oc_entry *old) {
     return (w->is_delete || w->kind == OC_OBJECT_DELETED) &&
@@ -341,7 +450,7 @@ static bool deletes_nothing(const struct oc_write *w, const struct oc_entry *old
             old->marker == OC_OBJECT_DELETED);
 }
 
-static void publish_one(struct oc_objects *s, struct oc_write *w) {
+static void publish_one(struct oc_objects *s, struct oc_batch *b, struct oc_write *w) {
     struct oc_shard *shard = oc_shard_at(s, w->hash);
     struct oc_entry e = entry_of(w), old;
     bool present = false;
@@ -360,12 +469,7 @@ static void publish_one(struct oc_objects *s, struct oc_write *w) {
     if (shard->absences != NULL && !deletes_nothing(w, present ? &old : NULL)) {
         oc_absent_key_written(shard, w->hash);
     }
-    if (w->evicts) {
-        oc_departed_add(&shard->unsynced_evictions, w->hash, w->seq,
-                        oc_n_get(&s->log.durable_version));
-    } else {
-        w->replaces = w->is_delete || present || rc != 1 || may_return(s, shard, w->hash);
-    }
+    mark_write(s, b, w, rc == 1, present ? &old : NULL);
     pthread_mutex_unlock(&shard->mu);
     if (w->upload != NULL) {
         w->upload->committed = true;
@@ -517,6 +621,7 @@ static unsigned prefetch_some(struct oc_objects *s, struct oc_list *first,
 static void confirm_superseded(struct oc_objects *s, struct oc_write *w) {
     w->superseded = oc_admit_refused(s, w);
     w->result = w->superseded ? 0 : OC_AGAIN;
+    w->unconfirmed = atomic_load(&s->log.replaced.awaited); /* perhaps by what beat it */
 }
 
 /* It comes before the entries, so that whoever finds one of them gets at least its number. */
@@ -534,31 +639,20 @@ static void raise_newest_put(struct oc_objects *s, struct oc_batch *b) {
 }
 
 /* A delete that found nothing relies on whatever has removed the key, which may be unsynced. */
-static bool relies_on_log(const struct oc_write *w) {
-    return w->result == 0 && w->is_delete && w->seq == 0;
+static void mark_idle_delete(struct oc_objects *s, struct oc_batch *b, struct oc_write *w) {
+    struct oc_shard *shard = oc_shard_at(s, w->hash);
+
+    pthread_mutex_lock(&shard->mu);
+    if (may_return(s, shard, w->hash)) {
+        mark_unknown(s, b, w);
+    }
+    pthread_mutex_unlock(&shard->mu);
 }
 
-/* Before the batch is acknowledged (I41). After a failure its outcome is unknown. */
-static void mark_replaced(struct oc_objects *s, struct oc_batch *b, uint64_t version) {
-    if (version == 0 || oc_replaced_mark(&s->log, version) == 0) {
-        return;
-    }
-    oc_list_each (l, &b->writes) {
-        struct oc_write *w = write_of(l);
-
-        if (w->replaces || relies_on_log(w)) {
-            w->result = OC_E_UNAVAILABLE;
-        }
-    }
-}
-
-static size_t publish(struct oc_objects *s, struct oc_batch *b, bool wait) {
-    size_t failed = 0;
-    uint64_t replacing = 0; /* the newest version whose loss would uncover a value */
-    bool deleted = false;
+static void publish_entries(struct oc_objects *s, struct oc_batch *b) {
+    unsigned ahead = 0;
 
     raise_newest_put(s, b);
-    unsigned ahead = 0;
     oc_list_each (l, &b->writes) {
         struct oc_write *w = write_of(l);
 
@@ -566,27 +660,32 @@ static size_t publish(struct oc_objects *s, struct oc_batch *b, bool wait) {
             ahead = prefetch_some(s, l, &b->writes) - 1;
         }
         if (is_written(w)) {
-            publish_one(s, w);
-            deleted = deleted || w->is_delete;
+            publish_one(s, b, w);
         } else if (w->superseded) {
             confirm_superseded(s, w);
-        }
-        if (w->replaces) {
-            replacing = oc_max(replacing, w->seq);
-        } else if (relies_on_log(w)) {
-            replacing = oc_max(replacing, oc_n_get(&s->log.last_written));
+        } else if (w->result == 0 && w->is_delete) {
+            mark_idle_delete(s, b, w);
         }
     }
     if (b->flight.active) {
         b->flight.active = false;
         oc_seglog_land(&s->log, &b->flight);
     }
-    mark_replaced(s, b, replacing);
-    struct oc_list *l;
-    while ((l = oc_list_pop_front(&b->writes)) != NULL) {
+}
+
+/* With `wait`, a write that a batch in flight has beaten waits for that. True: some writes are
+ * unconfirmed. */
+static bool publish(struct oc_objects *s, struct oc_batch *b, bool wait) {
+    bool unconfirmed = false;
+
+    publish_entries(s, b);
+    /* After the entries: a write that has skipped its mark for the stop must see it here. */
+    bool stopping = atomic_load(&s->log.replaced.stopping) && !OC_PLANT(STOP_UNSYNCED);
+
+    oc_list_each (l, &b->writes) {
         struct oc_write *w = write_of(l);
 
-        if (deleted && w->is_delete && (is_written(w) || w->replaces)) {
+        if (w->is_delete && is_written(w)) {
             settle_tombstone(s, w);
         }
         if (wait && w->beaten_by != 0 && !w->superseded) {
@@ -595,6 +694,20 @@ static size_t publish(struct oc_objects *s, struct oc_batch *b, bool wait) {
                 confirm_superseded(s, w);
             }
         }
+        w->unconfirmed = w->result == 0 && (w->unconfirmed || (stopping && !w->evicts));
+        unconfirmed = unconfirmed || w->unconfirmed;
+    }
+    return unconfirmed;
+}
+
+/* Gives the writes back to the caller, and returns how many have failed. */
+static size_t end_batch(struct oc_batch *b) {
+    size_t failed = 0;
+    struct oc_list *l;
+
+    while ((l = oc_list_pop_front(&b->writes)) != NULL) {
+        struct oc_write *w = write_of(l);
+
         if (w->result != 0) {
             w->version = w->seq = 0;
             failed++;
@@ -605,11 +718,38 @@ static size_t publish(struct oc_objects *s, struct oc_batch *b, bool wait) {
     return failed;
 }
 
+int oc_objects_confirm(struct oc_objects *s) {
+    return oc_replaced_confirm(&s->log);
+}
+
+static size_t publish_confirmed(struct oc_objects *s, struct oc_batch *b, bool wait) {
+    if (publish(s, b, wait)) {
+        int rc = oc_objects_confirm(s);
+
+        oc_list_each (l, &b->writes) {
+            struct oc_write *w = write_of(l);
+
+            w->result = w->unconfirmed ? rc : w->result;
+            w->unconfirmed = false;
+        }
+    }
+    return end_batch(b);
+}
+
 size_t oc_objects_publish(struct oc_objects *s, struct oc_batch *b) {
-    return publish(s, b, false);
+    return publish_confirmed(s, b, false);
 }
 
 size_t oc_objects_commit(struct oc_objects *s, struct oc_batch *b) {
     oc_objects_append(s, b);
-    return publish(s, b, true);
+    return publish_confirmed(s, b, true);
+}
+
+bool oc_objects_try_commit(struct oc_objects *s, struct oc_batch *b) {
+    if (s->cfg.sync == OC_SYNC_ALWAYS || !append(s, b, false)) {
+        return false;
+    }
+    (void)publish(s, b, true); /* each write says it, and has its result */
+    (void)end_batch(b);
+    return true;
 }

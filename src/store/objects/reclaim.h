@@ -37,6 +37,7 @@ enum oc_drop_reason {
     OC_DROP_EXPIRED,
     OC_DROP_FLOORED, /* below the floor (oc_objects_set_floor) */
     OC_DROP_UNREADABLE,
+    OC_DROP_OUTDATED, /* a lost write may have replaced it */
     OC_DROP_REASONS
 };
 
@@ -124,6 +125,7 @@ struct oc_reclaim {
      * UINT64_MAX: something could. */
     _Atomic uint64_t stuck_at;
     _Atomic uint64_t evicted, evicted_bytes, evicted_files, expired, segments, bytes;
+    _Atomic uint64_t evicted_record_space, evicted_file_space; /* the disk bytes of `evicted` */
     _Atomic uint64_t compactions, moved_records, moved_bytes, walked_bytes, carried, refused;
     _Atomic uint64_t kept_records, kept_bytes, unreadable, floored;
 };

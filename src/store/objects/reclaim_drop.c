@@ -136,6 +136,10 @@ void oc_reclaim_count(struct oc_objects *s, enum oc_drop_reason reason, struct o
         oc_n_add(&s->expired, 1);
         return;
     }
+    if (reason == OC_DROP_OUTDATED) {
+        s->load.outdated += e->marker == 0;
+        return;
+    }
     if (reason == OC_DROP_FLOORED) {
         oc_n_add(&r->floored, 1);
         return;
@@ -147,6 +151,11 @@ void oc_reclaim_count(struct oc_objects *s, enum oc_drop_reason reason, struct o
     oc_n_add(&r->evicted, 1);
     oc_n_add(&r->evicted_bytes, e->value_len);
     oc_n_add(&r->evicted_files, file);
+    if (file) {
+        oc_n_add(&r->evicted_file_space, oc_space_round(oc_valfile_bytes(e->value_len)));
+    } else {
+        oc_n_add(&r->evicted_record_space, oc_entry_record_bytes(key.len, e));
+    }
     if (s->cfg.policy == OC_EVICT_S3FIFO) {
         pthread_mutex_lock(&r->ghost_mu);
         oc_evict_dropped(s->cfg.policy, kept ? OC_EVICT_KEPT : OC_EVICT_YOUNG, &r->ghost,

@@ -256,13 +256,8 @@ static int drop(struct oc_objects *s, struct oc_span key, const struct oc_entry 
     return 0;
 }
 
-static bool is_expired(struct oc_objects *s, const struct oc_entry *e) {
-    return e->expires_at_s != 0 &&
-           (oc_vclock_durable_s(&s->log) >= e->expires_at_s || oc_objects_ttl_void(s, e->version));
-}
-
 static bool is_usable(struct oc_objects *s, const struct oc_entry *e, enum oc_drop_reason *reason) {
-    if (is_expired(s, e)) {
+    if (oc_time_has_expired_durably(&s->log, e->version, e->expires_at_s)) {
         *reason = OC_DROP_EXPIRED;
         return false;
     }

@@ -1,8 +1,8 @@
 /* The object store's insides: the segment log (seglog.h) and an ordered index in shards.
  *
- * Locks: reclaim.mu comes first of all (reclaim.h), then sweep_mu. A shard's mutex comes behind the
- * log's append_mu and before the leaves; it is held for memory work only, and no two shards are
- * locked at once. */
+ * Locks: reclaim.mu comes first of all (reclaim.h), then sweep_mu, then format_mu. A shard's mutex
+ * comes behind the log's append_mu and before the leaves; it is held for memory work only, and no
+ * two shards are locked at once. */
 #ifndef OC_STORE_STORE_H
 #define OC_STORE_STORE_H
 
@@ -39,7 +39,8 @@ struct oc_shard {
     bool tombstones_lost;     /* some are in the index only */
     struct oc_tier_part *hot; /* values in memory; NULL: there is no tier */
     struct oc_guard *guard;   /* NULL without cfg.stamped */
-    /* Evicted keys: until their tombstones are durable, or else until their segment is gone. */
+    /* Evicted keys: until their tombstones are durable, or else until their segment is gone. The
+     * first also has the keys of deletes that had to wait for their mark. */
     struct oc_departed unsynced_evictions, silent_evictions;
     struct oc_absent_key *absences; /* NULL until an absent key is watched */
 };
@@ -56,10 +57,12 @@ struct oc_ages {
 
 /* Of the uploads of unknown length (upload_limit.c). */
 struct oc_upload_limit {
-    pthread_mutex_t mu; /* a leaf */
-    uint64_t bytes;     /* that they hold */
-    uint64_t values_unevicted;
-    uint64_t values, evicted; /* as seen last */
+    pthread_mutex_t mu;                    /* a leaf */
+    struct oc_list uploads;                /* struct oc_upload.link, of those that hold something */
+    uint64_t bytes, peak;                  /* that they hold; the most since they began */
+    uint64_t wanted_bytes;                 /* of that, what uploads hold that were not refused */
+    uint64_t large_bytes;                  /* of that, what the large ones hold */
+    uint64_t records_before, files_before; /* what reclaim had evicted when they began */
     uint64_t refused_until_ns;
 };
 
@@ -76,7 +79,8 @@ struct oc_objects {
     struct oc_upload_limit upload_limit;
     /* By hash, a stamp that no entry or write in flight exceeds. Under append_mu. */
     uint64_t stamp_ceilings[1024];
-    uint32_t format;       /* of the directory. Under append_mu */
+    _Atomic uint32_t format;   /* of the directory */
+    pthread_mutex_t format_mu; /* held across its upgrade */
     _Atomic bool evicting; /* entries are gone from the index whose records are still on the disk */
     _Atomic uint64_t tombstones_waiting; /* in the lists of all shards, and lost ones */
     _Atomic uint64_t lost_entries, expired, checkpoints, checkpoint_bytes, recovery_ms;
@@ -125,15 +129,9 @@ static inline _Atomic uint64_t *oc_expiry_slot(struct oc_objects *s, uint64_t at
     return &s->expiring[at_s % OC_EXPIRY_SLOTS];
 }
 
-/* Whether a correction of the clock has ended the TTL of the value with this version. */
-static inline bool oc_objects_ttl_void(struct oc_objects *s, uint64_t version) {
-    return version <= atomic_load(&s->log.expired_through);
-}
-
 static inline bool oc_objects_expired(struct oc_objects *s, uint64_t version, uint32_t at_s,
                                       uint16_t detail) {
-    return at_s != 0 &&
-           (oc_objects_time_ms(s) >= oc_expiry_ms(at_s, detail) || oc_objects_ttl_void(s, version));
+    return at_s != 0 && oc_time_has_expired(&s->log, version, at_s, detail);
 }
 
 static inline struct oc_shard *oc_shard_at(struct oc_objects *s, uint64_t hash) {
@@ -201,11 +199,14 @@ static inline void oc_entry_set_file(struct oc_entry *e, uint64_t file) {
 struct oc_upload {
     uint32_t magic;
     bool finished;
-    bool committed;     /* the file belongs to the index */
-    bool same;          /* oc_upload_same: it never owns the file */
-    bool in_doubt;      /* the commit failed, and its record may be in the log all the same */
-    uint64_t expected;  /* oc_upload_expect */
+    bool committed;    /* the file belongs to the index */
+    bool same;         /* oc_upload_same: it never owns the file */
+    bool in_doubt;     /* the commit failed, and its record may be in the log all the same */
+    uint64_t expected; /* oc_upload_expect */
+    /* Under upload_limit.mu; its own thread may read `unplanned` without: */
+    struct oc_list link;
     uint64_t unplanned; /* bytes taken from the limit for uploads of unknown length */
+    enum { OC_UPLOAD_SMALL, OC_UPLOAD_LARGE, OC_UPLOAD_REFUSED } standing;
     struct oc_objects *store;
     struct oc_valfile file;
     struct oc_file_ref ref;
@@ -225,8 +226,8 @@ void oc_admit_appended(struct oc_objects *s, const struct oc_write *w);
 void oc_admit_tick(struct oc_objects *s);
 /* With append_mu, for `w` of the batch that is being appended. Sets w->beaten_by. */
 bool oc_admit(struct oc_objects *s, struct oc_batch *b, struct oc_write *w);
-/* Likewise: was a put of its key appended and not yet published? */
-bool oc_admit_in_flight(struct oc_objects *s, struct oc_batch *b, struct oc_write *w);
+/* Likewise: the newest put of its key that was appended and may not be published yet; 0: none. */
+uint64_t oc_admit_in_flight(struct oc_objects *s, struct oc_batch *b, struct oc_write *w);
 /* Likewise: 0 if its condition holds, else OC_E_PRECONDITION. OC_AGAIN with w->beaten_by: that
  * depends on a write in flight. */
 int oc_admit_condition(struct oc_objects *s, struct oc_batch *b, struct oc_write *w);
@@ -239,7 +240,7 @@ void oc_admit_remember(struct oc_objects *s, struct oc_span key, const struct oc
 uint64_t oc_absent_key_name(struct oc_objects *s, const struct oc_shard *shard, uint64_t hash);
 void oc_absent_key_written(struct oc_shard *shard, uint64_t hash); /* needs shard->absences */
 
-void oc_object_of(const struct oc_entry *e, struct oc_object *ret);
+void oc_object_of(struct oc_objects *s, const struct oc_entry *e, struct oc_object *ret);
 /* With the shard's mutex: 0 and *ret as oc_objects_peek gives it, or OC_E_NOT_FOUND. */
 int oc_objects_peeked(struct oc_objects *s, struct oc_shard *shard, struct oc_span key,
                       const struct oc_entry *e, struct oc_object *ret);
@@ -283,9 +284,13 @@ int oc_load_make_room(struct oc_objects *s);
 /* After the replay: raises the cut-off to this version, and drops the entries up to it. */
 int oc_load_drop_outdated(struct oc_objects *s, uint64_t version);
 
+/* objects_clear.c: the last step of a load, which drops what log.replaced.lost covers. */
+int oc_load_drop_marked(struct oc_objects *s, struct oc_error *err);
+
 /* upload_limit.c */
-bool oc_upload_limit_take(struct oc_objects *s, uint64_t bytes);
-void oc_upload_limit_give(struct oc_objects *s, uint64_t bytes);
+/* 0; OC_E_RANGE: the upload is refused; OC_AGAIN: refused ones still hold the space. */
+int oc_upload_limit_take(struct oc_upload *u, uint64_t bytes);
+void oc_upload_limit_give(struct oc_upload *u);
 
 /* sweep.c: expired entries, and those below the floor */
 void oc_sweep_tick(struct oc_objects *s); /* BLOCKS */
@@ -310,8 +315,8 @@ int oc_checkpoint_load(struct oc_objects *s, struct oc_recovery *rec, struct oc_
 
 /* format.c: the directory itself */
 int oc_store_format_open(const struct oc_disk *disk, uint32_t *ret_format, struct oc_error *err);
-/* append_mu held. Call it before a record that stores a detail is appended. BLOCKS once in the
- * life of a directory. */
+/* Call it before a record that stores a detail is appended. BLOCKS once in the life of a
+ * directory. */
 int oc_store_format_allow_details(struct oc_objects *s);
 
 #endif

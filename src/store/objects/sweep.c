@@ -10,7 +10,6 @@
 struct shard_sweep {
     struct oc_shard *shard;
     uint32_t now_s;
-    uint32_t durable_s;
     bool waiting; /* for a durable time that is later */
     bool passed;  /* something below the floor had to stay for another round */
     uint64_t horizon, floor;
@@ -38,12 +37,10 @@ static int sweep_one(void *arg, struct oc_span key, const struct oc_entry *e) {
     if (e->expires_at_s == 0 || e->version >= w->horizon) {
         return OC_SWEEP_NEXT;
     }
-    uint32_t at_s = oc_objects_ttl_void(w->s, e->version) ? 0 : e->expires_at_s;
-
-    if (w->now_s < at_s) {
+    if (w->now_s < oc_time_expiry_s(&w->s->log, e->version, e->expires_at_s)) {
         return OC_SWEEP_NEXT;
     }
-    if (w->durable_s < at_s) {
+    if (!oc_time_has_expired_durably(&w->s->log, e->version, e->expires_at_s)) {
         w->waiting = true;
         return OC_SWEEP_NEXT;
     }
@@ -83,7 +80,7 @@ static void next_shard(struct oc_objects *s) {
     s->sweep_shard = (s->sweep_shard + 1) % s->shard_count;
     if (s->sweep_shard == 0) {
         atomic_store(&s->swept_s, s->round_began_s);
-        s->round_began_s = oc_vclock_durable_s(&s->log);
+        s->round_began_s = oc_time_durable_s(&s->log);
     }
 }
 
@@ -105,7 +102,6 @@ static void sweep_expired(struct oc_objects *s) {
         struct shard_sweep w = {.s = s,
                                 .shard = shard,
                                 .now_s = oc_objects_time_s(s),
-                                .durable_s = oc_vclock_durable_s(&s->log),
                                 .floor = s->floor_swept,
                                 .files = {.v = files, .cap = SWEEP_SLICE}};
         struct oc_index_stats st;
@@ -170,7 +166,7 @@ bool oc_sweep_now(struct oc_objects *s) {
     uint32_t now_s = oc_objects_time_s(s);
 
     if (atomic_load(&s->swept_s) >= now_s ||
-        (oc_vclock_durable_s(&s->log) < now_s && oc_vclock_persist(&s->log) != 0)) {
+        (oc_time_durable_s(&s->log) < now_s && oc_vclock_persist(&s->log) != 0)) {
         return false;
     }
     pthread_mutex_lock(&s->sweep_mu);

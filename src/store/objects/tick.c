@@ -35,10 +35,38 @@ static bool sync_for_recovery(struct oc_objects *s, uint64_t now_ns) {
     return oc_seglog_unsynced_bytes(&s->log) >= OC_UNSYNCED_BYTES && !oc_seglog_sync_fails(&s->log);
 }
 
+void oc_objects_begin_stop(struct oc_objects *s) {
+    /* A node that is refilled after any power loss would only slow down its cluster's writes. */
+    if (s->cfg.sync != OC_SYNC_ALWAYS && !s->cfg.marks_all) {
+        atomic_store(&s->log.replaced.stopping, true);
+    }
+}
+
+void oc_objects_sync_for_stop(struct oc_objects *s) {
+    struct oc_replaced *r = &s->log.replaced;
+
+    if (!atomic_load(&r->stopping) || r->stop_is_synced) {
+        return;
+    }
+    if (!oc_seglog_is_durable(&s->log, oc_seglog_end_pos(&s->log)) &&
+        oc_seglog_sync(&s->log, NULL) != 0) {
+        return; /* the marks stay, and the next tick tries again */
+    }
+    r->stop_is_synced = true;
+    if (s->cfg.stamped) {
+        /* The next start still reports lost writes, because replication's journal is not synced. */
+        oc_replaced_clear(&s->log);
+    } else {
+        (void)oc_vclock_set_safe(&s->log); /* or with the next write of CLOCK */
+    }
+}
+
 /* Due at their time, also while something long runs. */
 static void tick_urgent(struct oc_objects *s) {
     struct oc_now now = oc_clock_now(s->cfg.clock);
 
+    oc_objects_sync_for_stop(s);
+    oc_time_correct(&s->log);
     oc_vclock_tick(&s->log);
     oc_admit_tick(s);
     oc_segments_prepare_spare(&s->log);

@@ -407,8 +407,12 @@ static void http_writable(struct oc_call *call) {
     http_send_more(call);
 }
 
-static const struct oc_http_calls http_calls = {http_start,  http_piece,    http_half_closed,
-                                                http_finish, http_writable, on_closed};
+static const struct oc_http_calls http_calls = {.start = http_start,
+                                                .piece = http_piece,
+                                                .half_closed = http_half_closed,
+                                                .finish = http_finish,
+                                                .writable = http_writable,
+                                                .closed = on_closed};
 
 /* ---- tables ---- */
 
@@ -485,9 +489,10 @@ static const char *closed_for_calls(void *service) {
 }
 
 static void observe(void *service, const struct oc_method *method, int code, uint64_t duration_ns,
-                    const char *peer) {
+                    const char *peer, bool from_peer) {
     struct service *svc = service;
 
+    OC_CHECK(!from_peer);
     OC_CHECK(method != NULL && peer != NULL && peer[0] != '\0' && duration_ns < UINT64_MAX / 2);
     atomic_store(&svc->last_observed_code, code);
     atomic_fetch_add(&svc->observed, 1);

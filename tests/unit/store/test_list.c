@@ -258,8 +258,8 @@ static void test_T7_clock_that_is_corrected(void **state) {
         rig_expect(&r, "k", 2, 10);
         rig_pass_ms(&r, 1100);
         rig_expect_missing(&r, "k");
-        rig_expect_missing(&r, "day"); /* nothing tells it from what was put under the wrong time */
-        rig_reopen(&r, i == 1);        /* the next process goes by the same time */
+        rig_expect(&r, "day", 1, 10);
+        rig_reopen(&r, i == 1); /* the next process goes by the same time */
     }
     rig_done(&r);
 }

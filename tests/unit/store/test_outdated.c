@@ -55,14 +55,16 @@ static void lose_writes(struct rig *r, uint64_t synced, bool reboot) {
     rig_open(r);
 }
 
-static void test_only_a_lost_overwrite_or_delete_drops_values(void **state) {
+static void test_only_a_lost_overwrite_or_delete_drops_its_value(void **state) {
     static const struct {
         const char *key;
-        bool deletes, reboot, keep, dropped;
+        bool deletes, reboot, keep, all;
+        unsigned dropped;
     } cases[] = {
-        {"new", false, true, false, false},   {"a", false, true, false, true},
-        {"a", true, true, false, true},       {"a", false, false, false, true},
-        {"absent", true, true, false, false}, {"a", false, true, true, false},
+        {"new", false, true, false, false, 0},   {"a", false, true, false, false, 1},
+        {"a", true, true, false, false, 1},      {"a", false, false, false, false, 1},
+        {"absent", true, true, false, false, 0}, {"a", false, true, true, false, 0},
+        {"a", false, true, false, true, 2},
     };
     struct rig r;
 
@@ -70,27 +72,257 @@ static void test_only_a_lost_overwrite_or_delete_drops_values(void **state) {
     for (size_t i = 0; i < OC_ARRAY_LEN(cases); i++) {
         init(&r);
         r.cfg.keep_outdated = cases[i].keep;
+        r.cfg.marks_all = cases[i].all;
         rig_open(&r);
         assert_int_equal(rig_put(&r, "a", 1, 10), 0);
         assert_int_equal(rig_put(&r, "a", 2, 10), 0);
         assert_int_equal(rig_put(&r, "large", 3, LARGE), 0);
-        uint64_t synced = sync_and_rest(&r), marks = oc_objects_marks(r.s);
+        uint64_t synced = sync_and_rest(&r), updates = rig_stats(&r).mark_updates;
 
         assert_int_equal(
             cases[i].deletes ? rig_delete(&r, cases[i].key) : rig_put(&r, cases[i].key, 4, 10), 0);
+        assert_int_equal(rig_stats(&r).mark_updates, updates + (cases[i].dropped > 0));
         lose_writes(&r, synced, cases[i].reboot);
-        assert_int_equal(rig_stats(&r).outdated, cases[i].dropped ? 2 : 0);
-        assert_int_equal(oc_objects_marks(r.s), marks + cases[i].dropped);
+        assert_int_equal(rig_stats(&r).outdated, cases[i].dropped);
         assert_true(oc_objects_lost_writes(r.s));
         assert_int_equal(rig_put(&r, "later", 5, 10), 0);
         for (int start = 0; start < 3; start++) {
-            assert_int_equal(rig_has(&r, "a", 2, 10), !cases[i].dropped);
-            assert_int_equal(rig_has(&r, "large", 3, LARGE), !cases[i].dropped);
+            assert_int_equal(rig_has(&r, "a", 2, 10), cases[i].dropped == 0);
+            assert_int_equal(rig_has(&r, "large", 3, LARGE), cases[i].dropped < 2);
             rig_expect(&r, "later", 5, 10);
             rig_reopen(&r, start == 1);
         }
         rig_done(&r);
     }
+}
+
+/* Keys `prefix`0 and so on. */
+static void put_many(struct rig *r, const char *prefix, unsigned count, uint32_t at_s) {
+    char key[32];
+
+    for (unsigned i = 0; i < count; i++) {
+        (void)snprintf(key, sizeof key, "%s%u", prefix, i);
+        assert_int_equal(rig_put_ttl(r, key, r->wall_ns, 10, at_s), 0);
+    }
+}
+
+/* The disk loses nothing. */
+static struct oc_objects_stats reboot(struct rig *r) {
+    lose_writes(r, oc_seglog_end_pos(&r->s->log).offset, true);
+    return rig_stats(r);
+}
+
+static void open_with_old_values(struct rig *r) {
+    init(r);
+    rig_open(r);
+    put_many(r, "old", 1000, 0);
+    (void)sync_and_rest(r);
+}
+
+static void test_a_few_keys_have_their_own_marks_and_more_mark_all(void **state) {
+    struct rig r;
+
+    (void)state;
+    for (unsigned more = 0; more < 2; more++) {
+        open_with_old_values(&r);
+        for (int round = 0; round < 3; round++) {
+            put_many(&r, "old", OC_MARKS_KEYS + more * 500, 0);
+        }
+        assert_int_equal(rig_stats(&r).mark_updates, OC_MARKS_KEYS + more);
+        assert_int_equal(reboot(&r).keys, more ? 0 : 1000 - OC_MARKS_KEYS);
+        rig_done(&r);
+    }
+}
+
+static void test_hot_keys_do_not_keep_the_mark_of_a_burst(void **state) {
+    struct rig r;
+
+    (void)state;
+    open_with_old_values(&r);
+    put_many(&r, "old", 1000, 0);
+    uint64_t updates = rig_stats(&r).mark_updates;
+
+    for (int i = 0; i < 2 * 70; i++) { /* a sync after 45 s, and two intervals */
+        put_many(&r, "old", 20, 0);
+        rig_pass_ms(&r, 500);
+        oc_objects_tick(r.s);
+    }
+    assert_int_equal(rig_stats(&r).mark_updates, updates + 1);
+    assert_int_equal(reboot(&r).keys, 980);
+    rig_done(&r);
+}
+
+static void test_overwrites_of_unsynced_values_cost_no_older_one(void **state) {
+    struct rig r;
+
+    (void)state;
+    open_with_old_values(&r);
+    put_many(&r, "new", 600, 0);
+    uint64_t first_writes = oc_seglog_end_pos(&r.s->log).offset;
+
+    put_many(&r, "new", 600, 0);
+    put_many(&r, "old", 1, 0);
+    lose_writes(&r, first_writes, true);
+    for (int start = 0; start < 2; start++) {
+        assert_int_equal(rig_stats(&r).keys, 999);
+        rig_expect_missing(&r, "new599");
+        rig_expect_missing(&r, "old0");
+        rig_reopen(&r, false);
+    }
+    rig_done(&r);
+}
+
+static void test_refills_revive_no_expired_value_under_a_clock_that_is_behind(void **state) {
+    struct rig r;
+
+    (void)state;
+    open_with_old_values(&r);
+    put_many(&r, "lasting", 10, oc_objects_time_s(r.s) + 600);
+    for (uint32_t i = 0; i < 2; i++) { /* the second ones expire after the mark was written */
+        put_many(&r, i == 0 ? "a" : "b", 100, oc_objects_time_s(r.s) + 3 + 5 * i);
+    }
+    uint64_t synced = sync_and_rest(&r);
+
+    for (uint32_t i = 0; i < 2; i++) {
+        rig_pass_ms(&r, 4000);
+        put_many(&r, i == 0 ? "a" : "b", 100, 0);
+    }
+    assert_int_equal(rig_stats(&r).mark_updates, 1);
+    r.wall_ns -= 8 * OC_NS_PER_S;
+    lose_writes(&r, synced, true);
+    rig_expect_missing(&r, "a0");
+    rig_expect_missing(&r, "b0");
+    assert_int_equal(rig_stats(&r).keys - 1010, 100); /* the first ones, which are expired */
+    rig_done(&r);
+}
+
+static struct rig *synced_rig;
+
+static int slow_sync(struct oc_file *f, struct oc_error *err) {
+    rig_pass_ms(synced_rig, 1000);
+    return synced_rig->disk->sync(f, err);
+}
+
+static void test_a_slow_disk_gives_few_keys_their_own_marks(void **state) {
+    struct rig r;
+
+    (void)state;
+    open_with_old_values(&r);
+    synced_rig = &r;
+    r.sync = slow_sync;
+    rig_reopen(&r, true);
+    put_many(&r, "old", 100, 0);
+    assert_int_equal(rig_stats(&r).mark_updates, 4);
+    rig_done(&r);
+}
+
+static unsigned syncs_left;
+
+static int count_sync(struct oc_file *f, struct oc_error *err) {
+    if (syncs_left == 0) {
+        return OC_E_UNAVAILABLE;
+    }
+    syncs_left--;
+    return synced_rig->disk->sync(f, err);
+}
+
+static void test_an_event_loop_commits_without_a_sync(void **state) {
+    struct oc_write w[] = {{.key = OC_SPAN_LIT("old0"), .is_delete = true},
+                           {.key = OC_SPAN_LIT("new"), .expiry_detail = OC_EXPIRY_DEFAULT},
+                           {.key = OC_SPAN_LIT("old0"), .is_delete = true},
+                           {.key = OC_SPAN_LIT("old0")},
+                           {.key = OC_SPAN_LIT("detailed"), .expiry_detail = 1}};
+    struct oc_batch b;
+    struct rig r;
+
+    (void)state;
+    open_with_old_values(&r);
+    synced_rig = &r;
+    r.sync = count_sync;
+    syncs_left = 100;
+    rig_reopen(&r, true);
+    syncs_left = 100;
+    w[1].expires_at_s = w[4].expires_at_s = oc_objects_time_s(r.s) + 100;
+    for (size_t i = 0; i < OC_ARRAY_LEN(w); i++) {
+        oc_batch_init(&b);
+        oc_batch_add(&b, &w[i]);
+        assert_int_equal(oc_objects_try_commit(r.s, &b), i != 4); /* that one needs format 3 */
+        assert_int_equal(w[i].result, 0);
+        assert_int_equal(w[i].unconfirmed, i != 1 && i != 4);
+    }
+    assert_int_equal(syncs_left, 100);
+    syncs_left = 1;
+    assert_int_equal(oc_objects_confirm(r.s), OC_E_UNAVAILABLE);
+    syncs_left = 2;
+    assert_int_equal(oc_objects_confirm(r.s), 0);
+    syncs_left = 100;
+    rig_done(&r);
+}
+
+/* Each start fails at a later sync, and keeps the boot id of the first. */
+static void test_a_start_that_fails_leaves_the_marks_to_the_next(void **state) {
+    char path[512];
+    struct rig r;
+
+    (void)state;
+    for (unsigned syncs = 0; syncs < 8; syncs++) {
+        open_with_old_values(&r);
+        uint64_t synced = oc_seglog_end_pos(&r.s->log).offset;
+
+        put_many(&r, "old", 1, 0);
+        last_segment(&r, path);
+        rig_close(&r, false);
+        rig_truncate(path, synced);
+        boot++;
+        synced_rig = &r;
+        r.sync = count_sync;
+        syncs_left = syncs;
+        if (rig_try_open(&r, NULL) == 0) {
+            rig_close(&r, false);
+        }
+        syncs_left = 100;
+        rig_open(&r);
+        rig_expect_missing(&r, "old0");
+        rig_done(&r);
+    }
+}
+
+static void test_after_the_sync_for_a_stop_a_power_loss_costs_nothing(void **state) {
+    struct rig r;
+
+    (void)state;
+    open_with_old_values(&r);
+    put_many(&r, "old", 100, 0);
+    oc_objects_begin_stop(r.s);
+    oc_objects_tick(r.s);
+    put_many(&r, "old", 2, 0);
+    put_many(&r, "new", 1, 0);
+    assert_true(oc_seglog_is_durable(&r.s->log, oc_seglog_end_pos(&r.s->log)));
+    assert_int_equal(reboot(&r).keys, 1001);
+    assert_false(oc_objects_lost_writes(r.s));
+    rig_done(&r);
+}
+
+static void test_clearing_is_durable_and_spares_later_writes(void **state) {
+    struct oc_clearing *c = NULL;
+    uint64_t removed = 0;
+    struct rig r;
+
+    (void)state;
+    open_with_old_values(&r);
+    assert_int_equal(rig_put(&r, "large", 1, LARGE), 0);
+    assert_int_equal(oc_clearing_begin(r.s, &c), 0);
+    assert_int_equal(rig_put(&r, "later", 2, 10), 0);
+    while (oc_clearing_next(c, &removed)) {
+    }
+    oc_clearing_free(c);
+    assert_int_equal(removed, 1001);
+    assert_int_equal(rig_stats(&r).unlink_queue, 1);
+    assert_true(oc_objects_verify(r.s));
+    rig_expect_missing(&r, "old1");
+    assert_int_equal(reboot(&r).keys, 1);
+    rig_expect(&r, "later", 2, 10);
+    rig_done(&r);
 }
 
 /* The next segment's header has reached the disk, and the records in front of it have not. */
@@ -120,7 +352,7 @@ static void test_new_keys_that_are_lost_as_a_segment_ends_drop_nothing(void **st
 }
 
 static void test_a_torn_write_of_the_clock_file_drops_nothing(void **state) {
-    const uint64_t torn_at = 170, slot_bytes = 368; /* behind the time, and in the run slot */
+    const uint64_t torn_at = 170, slot_bytes = 504; /* behind the time, and in the run slot */
     char path[512];
     struct rig r;
 
@@ -157,7 +389,7 @@ static void test_a_stream_of_overwrites_sets_the_mark_once(void **state) {
         rig_pass_ms(&r, 200);
         oc_objects_tick(r.s);
     }
-    assert_int_equal(oc_objects_marks(r.s), 1);
+    assert_int_equal(rig_stats(&r).mark_updates, 1);
     rig_done(&r);
 }
 
@@ -208,7 +440,7 @@ static void test_a_write_of_a_key_that_was_just_evicted_sets_the_mark(void **sta
                          OC_FILES_PROGRESS);
         assert_int_equal(rig_put(&r, "new", 2, 10), 0);
         assert_int_equal(rig_stats(&r).evicted, 1);
-        assert_int_equal(oc_objects_marks(r.s), 0);
+        assert_int_equal(rig_stats(&r).mark_updates, 0);
         assert_int_equal(deletes ? rig_delete(&r, "a") : rig_put(&r, "a", 3, 10), 0);
         lose_writes(&r, synced, true);
         rig_expect_missing(&r, "a");
@@ -244,6 +476,38 @@ static void test_a_damaged_record_drops_older_values_unless_its_key_is_known(voi
     }
 }
 
+static uint32_t expiry_s(struct rig *r, const char *key) {
+    struct oc_object obj;
+
+    assert_int_equal(oc_objects_find(r->s, oc_span_str(key), &obj), 0);
+    return obj.expires_at_s;
+}
+
+static void test_many_steps_back_keep_the_time_that_values_have_left(void **state) {
+    char key[16];
+    struct rig r;
+
+    (void)state;
+    init(&r);
+    rig_open(&r);
+    for (uint32_t i = 0; i < 3 * OC_STEPS_MAX; i++) {
+        (void)snprintf(key, sizeof key, "k%u", i);
+        assert_int_equal(rig_put_ttl(&r, key, i, 10, oc_objects_time_s(r.s) + 100000), 0);
+        r.wall_ns -= 3 * OC_NS_PER_S;
+        oc_objects_tick(r.s);
+        rig_pass_ms(&r, 60000);
+    }
+    rig_reopen(&r, false);
+    for (uint32_t i = 0; i < 3 * OC_STEPS_MAX; i++) {
+        uint32_t steps = 3 * OC_STEPS_MAX - i, exact_s = 100000 - 60 * steps;
+
+        (void)snprintf(key, sizeof key, "k%u", i);
+        /* Merged steps cost a value at most as much again as those after its write. */
+        assert_in_range(expiry_s(&r, key) - oc_objects_time_s(r.s), exact_s - 3 * steps, exact_s);
+    }
+    rig_done(&r);
+}
+
 static void test_a_corrected_clock_revives_nothing_and_is_followed(void **state) {
     struct rig r;
 
@@ -259,6 +523,7 @@ static void test_a_corrected_clock_revives_nothing_and_is_followed(void **state)
         oc_objects_tick(r.s);
         rig_expect_missing(&r, "expired");
         assert_int_equal(rig_put_ttl(&r, "late", 3, 10, oc_objects_time_s(r.s) + 5), 0);
+        assert_int_equal(oc_vclock_persist(&r.s->log), 0);
         r.wall_ns -= DAY_NS;
         if (running) {
             oc_objects_tick(r.s);
@@ -272,9 +537,12 @@ static void test_a_corrected_clock_revives_nothing_and_is_followed(void **state)
             rig_expect(&r, "plain", 1, 10);
             rig_expect(&r, "right", 4, 10);
             rig_expect_missing(&r, "expired");
-            rig_expect_missing(&r, "late");
+            assert_int_equal(expiry_s(&r, "late"), now_s + 5);
+            assert_int_equal(expiry_s(&r, "right"), now_s + 50);
             rig_reopen(&r, start == 1);
         }
+        rig_pass_ms(&r, 5000);
+        rig_expect_missing(&r, "late");
         rig_done(&r);
     }
 }
@@ -288,11 +556,11 @@ static void test_a_small_step_back_is_made_up_for_within_a_minute(void **state) 
     uint64_t last_ms = oc_objects_time_ms(r.s);
 
     assert_int_equal(rig_put_ttl(&r, "a", 1, 10, oc_objects_time_s(r.s) + 100), 0);
-    r.wall_ns -= 4900 * OC_NS_PER_MS;
+    r.wall_ns -= 490 * OC_NS_PER_MS;
     for (int i = 0; i < 60; i++) {
         oc_objects_tick(r.s);
         rig_pass_ms(&r, 1000);
-        assert_true(oc_objects_time_ms(r.s) >= last_ms + 900);
+        assert_true(oc_objects_time_ms(r.s) >= last_ms + 990);
         last_ms = oc_objects_time_ms(r.s);
     }
     assert_int_equal(last_ms, r.wall_ns / OC_NS_PER_MS);
@@ -321,13 +589,23 @@ static void test_departed_keys_are_exact_until_the_table_is_full(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_only_a_lost_overwrite_or_delete_drops_values),
+        cmocka_unit_test(test_only_a_lost_overwrite_or_delete_drops_its_value),
+        cmocka_unit_test(test_a_few_keys_have_their_own_marks_and_more_mark_all),
+        cmocka_unit_test(test_hot_keys_do_not_keep_the_mark_of_a_burst),
+        cmocka_unit_test(test_overwrites_of_unsynced_values_cost_no_older_one),
+        cmocka_unit_test(test_refills_revive_no_expired_value_under_a_clock_that_is_behind),
+        cmocka_unit_test(test_a_slow_disk_gives_few_keys_their_own_marks),
+        cmocka_unit_test(test_an_event_loop_commits_without_a_sync),
+        cmocka_unit_test(test_a_start_that_fails_leaves_the_marks_to_the_next),
+        cmocka_unit_test(test_after_the_sync_for_a_stop_a_power_loss_costs_nothing),
+        cmocka_unit_test(test_clearing_is_durable_and_spares_later_writes),
         cmocka_unit_test(test_new_keys_that_are_lost_as_a_segment_ends_drop_nothing),
         cmocka_unit_test(test_a_torn_write_of_the_clock_file_drops_nothing),
         cmocka_unit_test(test_a_stream_of_overwrites_sets_the_mark_once),
         cmocka_unit_test(test_a_full_store_of_new_keys_keeps_its_values),
         cmocka_unit_test(test_a_write_of_a_key_that_was_just_evicted_sets_the_mark),
         cmocka_unit_test(test_a_damaged_record_drops_older_values_unless_its_key_is_known),
+        cmocka_unit_test(test_many_steps_back_keep_the_time_that_values_have_left),
         cmocka_unit_test(test_a_corrected_clock_revives_nothing_and_is_followed),
         cmocka_unit_test(test_a_small_step_back_is_made_up_for_within_a_minute),
         cmocka_unit_test(test_departed_keys_are_exact_until_the_table_is_full),

@@ -485,14 +485,6 @@ static void not_found(struct oc_http *req, void *service) {
                   OC_SPAN_LIT("not found: the status page is at /ui"));
 }
 
-/* The page names its files and the routes by relative paths, so that it works behind a proxy. */
-static void to_page(struct oc_http *req, void *service) {
-    static const struct oc_http_field location = {"location", "../ui"};
-
-    (void)service;
-    oc_http_reply_with(req, 308, "text/plain", &location, 1, OC_SPAN_EMPTY);
-}
-
 struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {
     static const struct oc_http_calls admin = {.start = admin_start,
                                                .piece = admin_piece,
@@ -507,7 +499,7 @@ struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {
         {.path = "/status", .handle = status},
         {.path = "/ceiling", .calls = &oc_kv_ceiling_calls},
         {.path = "/ui", .handle = oc_kv_ui_page},
-        {.path = "/ui/", .handle = to_page},
+        {.path = "/ui/", .handle = oc_ui_redirect},
         {.path = "/ui/page.js", .handle = oc_kv_ui_script},
         {.path = "/ui/page.css", .handle = oc_ui_style},
         {.path = "/cache/probe", .calls = &admin},

@@ -16,7 +16,7 @@
   function drawRing(cluster) {
     const svg = $("ring"), parts = [], cells = cluster.cells, nodes = cluster.nodes;
     const chosen = nodes.findIndex((n) => n.id === picked);
-    const dim = (i) => (chosen >= 0 && i !== chosen ? " dim" : "");
+    const dim = (i) => ((chosen >= 0 ? i !== chosen : nodes[i]?.routed === false) ? " dim" : "");
     for (let i = 0; i < cells.length;) { // neighbours of one owner are one shape
       let end = i + 1;
       while (end < cells.length && cells[end] === cells[i]) end++;
@@ -42,14 +42,13 @@
     svg.replaceChildren(...parts, ...labels);
     svg.setAttribute("aria-label", "Ring: " + (nodes.filter((n) => n.owned > 0).map((n) => `${n.id} ${percent(n.owned / 4294967296)}`).join(", ") || "no active node"));
   }
-  const STATES = { active: "● active", joining: "◐ joining", leaving: "◑ leaving", suspect: "? suspect", down: "✕ down", left: "○ left" };
+  const STATES = { active: "● active", joining: "◐ joining", leaving: "◑ leaving", suspect: "? suspect", down: "✕ down", stopped: "○ stopped", left: "○ left" };
   const BREAKERS = ["", "circuit half open", "circuit open"];
   function linkTo(n) { // the page of another node, when its address is one that a browser can ask
     if (n.self || !/^[A-Za-z0-9.\-]+:[0-9]+$|^\[[0-9a-fA-F:.]+\]:[0-9]+$/.test(n.address)) return null;
     return node("a", { href: location.protocol + "//" + n.address + "/ui", rel: "noreferrer" }, n.address);
   }
-  function drawNodes(cluster, replication) {
-    const health = new Map(replication ? replication.notable.map((m) => [m.id, m.health]) : []); // known before the heartbeat timeout
+  function drawNodes(cluster) {
     const focus = document.activeElement && document.activeElement.dataset ? document.activeElement.dataset.node : undefined;
     const rows = cluster.nodes.map((n, i) => {
       const row = node("tr"), name = node("td", { class: "name" }), no = node("td", { class: "no" }), addr = node("span", { class: "addr" });
@@ -60,8 +59,7 @@
       addr.append(linkTo(n) || n.address || "no address");
       name.append(n.id, n.self ? node("span", { class: "faint" }, " (this node)") : "", addr);
       if (BREAKERS[n.breaker]) name.append(node("strong", {}, "Breaker " + BREAKERS[n.breaker]));
-      const state = n.state !== "down" && health.get(n.id) ? HEALTHS[health.get(n.id)] : n.state;
-      row.append(no, name, node("td", { class: "state" + (state === "active" ? "" : " bad") }, STATES[state] || state),
+      row.append(no, name, node("td", { class: "state" + (n.state === "active" ? "" : " bad") }, STATES[n.state] || n.state),
         node("td", { class: "num share", "data-label": "Share" }, percent(n.owned / 4294967296)),
         node("td", { class: "num", "data-label": "Tokens" }, String(n.tokens)),
         node("td", { class: "num", "data-label": "Calls" }, n.self ? "–" : count(n.calls)));
@@ -83,9 +81,10 @@
     if (!r) return;
     const share = (ppm) => (r.fallback ? "unknown" : percent(ppm / 1e6) + " of the ring");
     const filling = !r.fallback && r.notable.some((m) => PRESENCES[m.presence] === "receiving copies");
+    const handedOff = r.ownerlessPpm > r.unavailablePpm && r.notable.some((m) => PRESENCES[m.presence] === "stopped");
     facts($("replication-facts"), [["Factor", r.factor + (r.nextFactor !== r.factor ? ", changing to " + r.nextFactor : "")],
       ["Voters", r.fallback ? "none" : `${r.voters} of ${r.members} members` + (r.tieBreaker ? `; ${r.tieBreaker} breaks a tie` : "")],
-      ["Under-replicated", (filling ? "at most " : "") + share(r.underReplicatedPpm)], ["Unavailable", share(r.unavailablePpm)], ["Hints on this node", count(r.hints)],
+      ["Under-replicated", (filling ? "at most " : "") + share(r.underReplicatedPpm)], ["Unavailable", (handedOff ? "at most " : "") + share(Math.max(r.unavailablePpm, r.ownerlessPpm))], ["Hints on this node", count(r.hints)],
       ["Copying from this node", r.copyTotal > 0 ? `${percent(r.copyDone / r.copyTotal)} of ${count(r.copyTotal)} keys` : "nothing"], ["Copied since start", bytes(r.bytesSent)]]);
     const lines = r.notable.map((m) => {
       const line = node("p", { class: "id" });
@@ -117,7 +116,7 @@
     }
     const minutes = span > 0 ? ago(Math.round(span / 1000)) : "";
     const n = data.node, pairs = [["Keys on this node", count(n.keys)], ["Hit ratio" + (minutes && ", " + minutes), ratio], ["Calls per second", count(perSecond(h.calls))], ["Failed calls" + (minutes && ", " + minutes), count(recent(h.errors))]];
-    if (data.cluster) pairs.unshift(["Active nodes", `${data.cluster.nodes.filter((m) => m.routed && m.state !== "down").length} of ${data.cluster.members}`]);
+    if (data.cluster) pairs.unshift(["Active nodes", `${data.cluster.nodes.filter((m) => m.routed).length} of ${data.cluster.members}`]);
     facts($("figures"), pairs);
     facts($("store"), [["Values", bytes(n.valueBytes)], ["On disk", n.diskCapBytes > 0 ? `${bytes(n.diskBytes)} of ${bytes(n.diskCapBytes)}` : bytes(n.diskBytes) + ", no limit"], ["Garbage and overhead", bytes(n.garbageBytes)],
       ["Values in memory", `${bytes(n.memoryBytes)} of ${bytes(n.memoryLimitBytes)}`], ["Process memory", bytes(n.residentBytes)], ["Evicted since start", count(n.evicted)]]);
@@ -156,16 +155,8 @@
     if (r && r.fallback) list.push("Replication is off, because a node of the ring does not replicate. Each key has one copy.");
     return list.join(" ");
   }
-  // Replication knows of a dead member long before the ring. With one copy, its keys miss meanwhile.
-  function reconcile({ cluster: c, replication: r }) {
-    if (!c || !r || r.fallback) return;
-    for (const n of c.nodes) if (r.notable.some((m) => m.id === n.id && HEALTHS[m.health] === "down")) n.state = "down";
-    const lost = c.nodes.filter((n) => n.state === "down").reduce((sum, n) => sum + n.owned / 4294967296, 0);
-    if (r.factor === 1) r.unavailablePpm = Math.max(r.unavailablePpm, 1e6 * lost);
-  }
   function draw() {
     const data = last, c = data.cluster;
-    reconcile(data);
     $("main").hidden = false;
     $("login").hidden = true;
     $("node-id").textContent = c ? data.node.id : "single node";
@@ -177,7 +168,7 @@
     $("cluster").hidden = !c;
     if (c) {
       drawRing(c);
-      drawNodes(c, data.replication);
+      drawNodes(c);
       $("ring-facts").textContent = c.epoch ? `Epoch ${c.epoch}, the same on every node that sees the same ring. Replication factor ${c.replication}. Isolated: ${c.isolated ? "yes" : "no"}.` : "This node has not received the ring yet.";
     }
     drawReplication(data.replication);

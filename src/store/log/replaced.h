@@ -1,0 +1,44 @@
+/* The replace marks of a log (I41): core/seglog/marks.h with its lock and its writes of CLOCK. */
+#ifndef OC_STORE_REPLACED_H
+#define OC_STORE_REPLACED_H
+
+#include <pthread.h>
+#include <stdatomic.h>
+
+#include "core/seglog/marks.h"
+
+struct oc_seglog;
+
+struct oc_replaced {
+    pthread_mutex_t mu; /* a leaf */
+    struct oc_marks marks;
+    /* While oc_marks_cover_all holds, writers take no lock and only raise `newest`. */
+    _Atomic bool all;
+    _Atomic uint64_t newest;
+    _Atomic bool awaited; /* oc_marks_are_awaited */
+    _Atomic uint64_t updates;
+    /* The start has found these marks after lost writes. Until the values that they cover are
+     * dropped durably, every start must find the same. Under clock_mu. */
+    struct oc_mark_set lost;
+    _Atomic bool stopping; /* every write is synced before it is acknowledged */
+    bool stop_is_synced;   /* the tick's */
+};
+
+/* True: no write that was appended so far needs oc_replaced_note. Call it only for a write that
+ * would, because it keeps the marks from being given up. */
+bool oc_replaced_covers_all(struct oc_seglog *log);
+/* Call it in the critical section that publishes the write, so that no later write of the key can
+ * pass it. False: the write is acknowledged only after oc_replaced_confirm. */
+bool oc_replaced_note(struct oc_seglog *log, struct oc_replacement r);
+/* Makes the writes that were noted so far safe to acknowledge, or returns OC_E_UNAVAILABLE. BLOCKS.
+ */
+int oc_replaced_confirm(struct oc_seglog *log);
+/* By one thread at a time. BLOCKS. */
+void oc_replaced_tick(struct oc_seglog *log);
+/* Gives up the marks now if all their writes are durable. BLOCKS. */
+void oc_replaced_clear(struct oc_seglog *log);
+/* clock_mu held. The marks for a write of CLOCK. Returns 0 without any, and otherwise a version
+ * that the log has reached unless it has lost writes. */
+uint64_t oc_replaced_for_clock(struct oc_seglog *log, struct oc_mark_set *ret);
+
+#endif

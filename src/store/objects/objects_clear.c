@@ -1,0 +1,200 @@
+/* Removing many values at once: all of them by a cut-off (I35), and after lost writes those that
+ * the replace marks cover, by tombstones (I41). */
+#include <stdlib.h>
+
+#include "base/minmax.h"
+#include "store/objects/store.h"
+
+#define SLICE       256u  /* entries looked at under one lock */
+#define SLICES      64u   /* in one call */
+#define PAYING_KEYS 4096u /* deleting fewer takes less than the two syncs of a cut-off */
+
+struct oc_clearing {
+    struct oc_objects *s;
+    uint64_t through;
+    unsigned shard, shards_left;
+    /* Of one slice: */
+    uint64_t removed;
+    size_t file_count;
+    struct oc_doomed files[SLICE];
+    /* The shards take turns, so that a reader gets the lock between two slices of its shard. */
+    struct oc_index_cursor cursors[];
+};
+
+bool oc_objects_clearing_pays(struct oc_objects *s) {
+    return oc_n_get(&s->log.live.key_cost) >= PAYING_KEYS * oc_key_cost(0);
+}
+
+int oc_clearing_begin(struct oc_objects *s, struct oc_clearing **ret) {
+    struct oc_clearing *c = calloc(1, sizeof *c + s->shard_count * sizeof c->cursors[0]);
+
+    if (c == NULL) {
+        return OC_E_EXHAUSTED;
+    }
+    c->s = s;
+    c->shards_left = s->shard_count;
+    c->through = oc_objects_newest_version(s);
+    oc_seglog_wait_landed(&s->log, c->through);
+    oc_n_raise(&s->log.cut_off, c->through);
+    if (oc_vclock_mark_twice(&s->log, (struct oc_log_pos){0, 0}) != 0) {
+        free(c);
+        return OC_E_UNAVAILABLE;
+    }
+    *ret = c;
+    return 0;
+}
+
+void oc_clearing_free(struct oc_clearing *c) {
+    free(c);
+}
+
+static int clear_entry(void *arg, struct oc_span key, const struct oc_entry *e) {
+    struct oc_clearing *c = arg;
+    struct oc_objects *s = c->s;
+    struct oc_object obj;
+
+    if (e->version > c->through || (e->flags & OC_ENTRY_TOMBSTONE) != 0) {
+        return OC_SWEEP_NEXT;
+    }
+    if ((e->flags & OC_ENTRY_FILE) != 0) {
+        /* A write in flight may have taken the file over (oc_upload_same). */
+        if (oc_seglog_may_put(&s->log, oc_hash_key(key))) {
+            return OC_SWEEP_NEXT;
+        }
+        c->files[c->file_count++] =
+            (struct oc_doomed){.file = oc_entry_file(e), .bytes = e->value_len};
+    }
+    c->removed += oc_objects_found(s, true, e, &obj) == 0;
+    oc_hot_forget(&s->shards[c->shard], key);
+    oc_objects_account(s, key.len, e, NULL);
+    return OC_SWEEP_REMOVE;
+}
+
+static void clear_slice(struct oc_clearing *c) {
+    struct oc_shard *shard = &c->s->shards[c->shard];
+    struct oc_index_cursor *cursor = &c->cursors[c->shard];
+
+    c->file_count = 0;
+    pthread_mutex_lock(&shard->mu);
+    (void)oc_index_sweep(shard->index, cursor, SLICE, clear_entry, c); /* the cursor tells */
+    pthread_mutex_unlock(&shard->mu);
+    for (size_t i = 0; i < c->file_count; i++) {
+        oc_valfile_doom(&c->s->log, c->files[i].file, c->files[i].bytes);
+    }
+    if (cursor->done) {
+        c->shards_left--;
+    }
+}
+
+bool oc_clearing_next(struct oc_clearing *c, uint64_t *removed) {
+    struct oc_objects *s = c->s;
+
+    c->removed = 0;
+    for (unsigned i = 0; i < SLICES; i++) {
+        if (!c->cursors[c->shard].done) {
+            clear_slice(c);
+        }
+        c->shard = (c->shard + 1) % s->shard_count;
+    }
+    *removed += c->removed;
+    if (c->shards_left > 0) {
+        return true;
+    }
+    /* The caller must see the writes that were made from a removed value. */
+    oc_seglog_wait_landed(&s->log, oc_objects_newest_version(s));
+    atomic_store(&s->checkpoint_wanted, true); /* a start need not read the old one */
+    return false;
+}
+
+/* ---- after lost writes ---- */
+
+struct marked {
+    struct oc_objects *s;
+    struct oc_mark_set marks;
+    struct oc_drops *drops;
+    uint64_t bytes; /* of their tombstones */
+    bool ran;       /* a batch of them was written */
+    int rc;
+};
+
+static int take_marked(void *arg, struct oc_span key, const struct oc_entry *e) {
+    struct marked *m = arg;
+    struct oc_seglog *log = &m->s->log;
+    uint32_t at_s = 0;
+
+    if (!oc_time_has_expired_durably(log, e->version, e->expires_at_s)) {
+        at_s = oc_time_expiry_s(log, e->version, e->expires_at_s);
+    }
+    if ((e->flags & OC_ENTRY_TOMBSTONE) != 0 ||
+        !oc_mark_set_covers(&m->marks, oc_mark_key(key), e->version, at_s)) {
+        return OC_SWEEP_NEXT;
+    }
+    m->rc = oc_drops_add(m->s, &m->drops, key, e, OC_DROP_OUTDATED);
+    m->bytes += oc_rec_total(key.len, 0);
+    return m->rc != 0 || oc_drops_count(m->drops) == OC_RECLAIM_DROPS_MAX ? OC_SWEEP_STOP
+                                                                          : OC_SWEEP_NEXT;
+}
+
+/* Only the first batch may use the space that reclaim needs to go on. */
+static int write_tombstones(struct marked *m) {
+    struct oc_seglog *log = &m->s->log;
+    size_t count = oc_drops_count(m->drops);
+
+    if (m->ran && count > 0 && !oc_space_has(&log->space, m->bytes, OC_SPACE_DELETIONS)) {
+        return OC_E_EXHAUSTED;
+    }
+    m->ran = true;
+    m->bytes = 0;
+    return oc_drops_run(m->s, &m->drops, NULL) == count ? 0 : OC_E_UNAVAILABLE;
+}
+
+static int delete_marked(struct oc_objects *s) {
+    struct marked m = {.s = s, .marks = s->log.replaced.lost};
+
+    for (unsigned i = 0; i < s->shard_count && m.rc == 0; i++) {
+        oc_index_cursor_reset(s->dump);
+        do {
+            pthread_mutex_lock(&s->shards[i].mu);
+            (void)oc_index_sweep(s->shards[i].index, s->dump, SIZE_MAX, take_marked, &m);
+            pthread_mutex_unlock(&s->shards[i].mu);
+            if (m.rc == 0 && oc_drops_count(m.drops) == OC_RECLAIM_DROPS_MAX) {
+                m.rc = write_tombstones(&m);
+            }
+        } while (m.rc == 0 && !s->dump->done);
+    }
+    int rc = m.rc != 0 ? m.rc : write_tombstones(&m);
+
+    oc_drops_free(m.drops);
+    return rc != 0 ? rc : oc_seglog_sync(&s->log, NULL);
+}
+
+static int clear_all(struct oc_objects *s) {
+    struct oc_clearing *c = NULL;
+    int rc = oc_clearing_begin(s, &c);
+
+    while (rc == 0 && oc_clearing_next(c, &s->load.outdated)) {
+    }
+    oc_clearing_free(c);
+    return rc;
+}
+
+int oc_load_drop_marked(struct oc_objects *s, struct oc_error *err) {
+    struct oc_seglog *log = &s->log;
+
+    if (oc_mark_set_is_empty(&log->replaced.lost)) {
+        return 0;
+    }
+    /* A cut-off needs no space, and no knowledge of the keys. */
+    int rc = oc_seglog_suspects(log) || delete_marked(s) != 0 ? clear_all(s) : 0;
+
+    if (rc == 0) {
+        pthread_mutex_lock(&log->clock_mu);
+        log->replaced.lost = (struct oc_mark_set){0};
+        rc = oc_vclock_write_both(log, log->clock_marked);
+        pthread_mutex_unlock(&log->clock_mu);
+    }
+    return rc == 0 ? 0
+                   : oc_error_set(err, rc,
+                                  "cannot drop the values that lost writes may have replaced "
+                                  "(check the disk)");
+}
