@@ -2,6 +2,7 @@
 #include "apps/orbitkv_config.h"
 
 #include <arpa/inet.h>
+#include <jansson.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
@@ -127,15 +128,43 @@ static int route_to_etcd(struct orbitkv_options *v, uint16_t port, struct oc_err
     return 0;
 }
 
+bool orbitkv_config_find_ip(struct orbitkv_options *values) {
+    const char *addr = values->addr;
+
+    values->addr = "127.0.0.1:0";
+    bool found = route_to_etcd(values, 0, NULL) == 0;
+    values->addr = addr;
+    return found;
+}
+
+/* Until there is a route to etcd, a manager from `orbitkv run` listens on all addresses. Mooncake
+ * needs its address at the start. */
+static int choose_addr(struct orbitkv_options *v, uint16_t port, struct oc_error *err) {
+    int r = route_to_etcd(v, port, err);
+
+    if (r != OC_E_UNAVAILABLE || !v->started_by_run || v->transport == OC_KV_CHOOSE_MOONCAKE ||
+        v->nics.count > 0) {
+        return r;
+    }
+    v->addr = ":50055";
+    v->awaits_ip = v->advertise_addr[0] == '\0';
+    return 0;
+}
+
 /* With these, --etcd-endpoints is enough to join a cluster. */
 static int apply_cluster_defaults(const struct oc_opts *o, struct orbitkv_options *v, uint16_t port,
                                   struct oc_error *err) {
     int r;
 
+    v->has_default_addr = !oc_opts_is_set(o, "addr");
+    v->has_default_http_addr = !oc_opts_is_set(o, "http-addr");
     if (v->etcd_endpoints.count == 0) {
+        if (v->started_by_run && v->has_default_http_addr) {
+            v->http_addr = "127.0.0.1:9091";
+        }
         return 0;
     }
-    if (!oc_opts_is_set(o, "addr") && (r = route_to_etcd(v, port, err)) != 0) {
+    if (v->has_default_addr && (r = choose_addr(v, port, err)) != 0) {
         return r;
     }
     if (v->catalog_nodes.count == 0 && !oc_opts_is_set(o, "catalog-placement")) {
@@ -461,6 +490,7 @@ static struct oc_kv_ssd_config to_ssd_config(const struct orbitkv_options *v) {
     return (struct oc_kv_ssd_config){.paths = v->ssd_paths.items,
                                      .path_count = v->ssd_paths.count,
                                      .capacity_bytes = v->ssd_capacity,
+                                     .starts_without_paths = v->started_by_run,
                                      .free_percent = (unsigned)v->ssd_free_percent,
                                      .policy = (enum oc_kv_write_policy)v->ssd_policy,
                                      .backend = (enum oc_kv_ssd_backend)v->ssd_backend,
@@ -469,6 +499,20 @@ static struct oc_kv_ssd_config to_ssd_config(const struct orbitkv_options *v) {
                                      .read_depth = (unsigned)v->ssd_reads,
                                      .read_batches = (unsigned)v->ssd_read_batches,
                                      .read_timeout_ms = (uint64_t)v->ssd_read_timeout_ms};
+}
+
+static struct oc_kv_members_config to_members_config(const struct orbitkv_options *v) {
+    return (struct oc_kv_members_config){
+        .etcd_endpoints = v->etcd_endpoints.items,
+        .etcd_endpoint_count = v->etcd_endpoints.count,
+        .cluster_name = v->cluster_name,
+        .node_id = v->node_id,
+        .catalog_nodes = v->catalog_nodes.items,
+        .catalog_node_count = v->catalog_nodes.count,
+        .catalog_replicas = (unsigned)v->catalog_replicas,
+        .failover_s = v->catalog_placement != 0 ? (unsigned)v->catalog_failover_s : 0,
+        .ttl_s = (unsigned)v->ttl_s,
+        .awaits_node_id = v->started_by_run};
 }
 
 static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
@@ -494,6 +538,12 @@ static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
         .allowed_hosts = v->allowed_hosts[0] != '\0' ? v->allowed_hosts : v->own_hosts,
         .metrics = v->metrics != 0,
         .remote_admin = v->remote_admin,
+        .http_port_may_differ = v->started_by_run && v->has_default_http_addr,
+        .peer_port_may_differ =
+            v->started_by_run && v->has_default_addr && v->advertise_addr[0] == '\0',
+        .is_started_by_run = v->started_by_run,
+        .settings = v->settings,
+        .awaits_ip = v->awaits_ip,
         .security = to_security_config(v),
         .events = {has_events(v),
                    {v->events_addr, v->events_replay_addr, v->events_routers.items,
@@ -502,15 +552,7 @@ static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
                    v->events_medium,
                    v->events_format != 0},
         .tenants = v->tenants,
-        .members = {.etcd_endpoints = v->etcd_endpoints.items,
-                    .etcd_endpoint_count = v->etcd_endpoints.count,
-                    .cluster_name = v->cluster_name,
-                    .node_id = v->node_id,
-                    .catalog_nodes = v->catalog_nodes.items,
-                    .catalog_node_count = v->catalog_nodes.count,
-                    .catalog_replicas = (unsigned)v->catalog_replicas,
-                    .failover_s = v->catalog_placement != 0 ? (unsigned)v->catalog_failover_s : 0,
-                    .ttl_s = (unsigned)v->ttl_s},
+        .members = to_members_config(v),
         .addr = v->addr,
         .advertise_addr = given(v->advertise_addr),
         .transfer_port = (uint16_t)v->transfer_port,
@@ -544,6 +586,27 @@ static int print_help(const struct oc_opts *o) {
     return ok ? 0 : 1;
 }
 
+/* Call it before any default is derived. A value that is not UTF-8 is left out, and so are all if
+ * they do not fit. */
+static void record_settings(const struct oc_opts *o, struct orbitkv_options *v) {
+    json_auto_t *settings = json_object();
+    OC_CLEANUP(oc_buf_done) struct oc_buf text;
+
+    oc_buf_init(&text, sizeof v->settings);
+    for (const struct oc_opt *opt = opts; opt < opts + OC_ARRAY_LEN(opts); opt++) {
+        text.len = 0;
+        if (!opt->hidden && oc_opts_is_changed(o, opt) && oc_opts_format(o, opt, &text) == 0) {
+            (void)json_object_set_new(settings, opt->name, /* see above */
+                                      json_stringn((const char *)text.data, text.len));
+        }
+    }
+    size_t len = json_dumpb(settings, v->settings, sizeof v->settings, JSON_COMPACT);
+    if (len == 0 || len >= sizeof v->settings) {
+        len = (size_t)snprintf(v->settings, sizeof v->settings, "null");
+    }
+    v->settings[len] = '\0';
+}
+
 int orbitkv_config_load(struct oc_opts *o, struct orbitkv_options *values, int argc, char **argv,
                         struct oc_kv_manager_config *ret) {
     struct oc_error err;
@@ -554,6 +617,13 @@ int orbitkv_config_load(struct oc_opts *o, struct orbitkv_options *values, int a
     }
     if (r == 0 && values->version) {
         return printf("%s %s (%s)\n", table.program, oc_build_version, oc_build_commit) < 0;
+    }
+    if (r == 0) {
+        record_settings(o, values);
+    }
+    if (r == 0 && values->print_settings) {
+        return printf("{\"version\":\"%s\",\"settings\":%s}\n", oc_build_version,
+                      values->settings) < 0;
     }
     if (r != 0 || oc_opts_check_protection(o, environ, &err) != 0 ||
         oc_path_resolve_options(o, &err) != 0 || check(o, values, &err) != 0) {

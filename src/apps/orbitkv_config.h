@@ -303,6 +303,13 @@
       "Write the process id and the ports to this file once they are open. This allows port 0 in " \
       "--addr.",                                                                                   \
       .hint = OC_OPT_HINT_FILE)                                                                    \
+    X(BOOL, started_by_run, "started-by-run", "false",                                             \
+      "Serve from the pool while the node id, etcd's name, an SSD directory or a default port is " \
+      "not available. A standalone manager's HTTP port is then on loopback by default.",           \
+      .hidden = true)                                                                              \
+    X(BOOL, print_settings, "print-settings", "false",                                             \
+      "Print the version and the options that differ from their defaults as JSON, and exit.",      \
+      .hidden = true, .flag_only = true)                                                           \
     X(BOOL, version, "version", "false", "Print the version and exit.", .flag_only = true)
 
 struct orbitkv_options {
@@ -311,6 +318,8 @@ struct orbitkv_options {
     bool missing_flag;
     uint64_t pool_size;
     char routed_addr[OC_ADDR_TEXT_MAX];
+    bool awaits_ip, has_default_addr, has_default_http_addr;
+    char settings[16 << 10];
     struct oc_kv_transports_config transports;
     struct oc_kv_tenants tenants;
     char host_name[OC_KV_NODE_ID_MAX + 1];
@@ -322,5 +331,7 @@ struct orbitkv_options {
  * has printed the help, the version or an error, and returns the exit code. oc_opts_done is due. */
 int orbitkv_config_load(struct oc_opts *o, struct orbitkv_options *values, int argc, char **argv,
                         struct oc_kv_manager_config *ret);
+/* For a manager with `awaits_ip`: whether values->routed_addr is now known. It may block. */
+bool orbitkv_config_find_ip(struct orbitkv_options *values);
 
 #endif

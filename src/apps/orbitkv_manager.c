@@ -50,6 +50,9 @@ static void report_defaults(const struct orbitkv_options *v) {
         oc_log(OC_LOG_INFO, "chose a pool size that fits this host (see --pool-size)",
                OC_F_STR("size", size));
     }
+    if (v->awaits_ip) {
+        oc_log(OC_LOG_WARN, "etcd's name does not resolve, or there is no route to it; retrying");
+    }
     if (v->addr == v->routed_addr && oc_addr_is_loopback(v->addr)) {
         oc_log(OC_LOG_WARN,
                "etcd is reached over loopback, so managers on other hosts cannot reach this one "
@@ -80,7 +83,8 @@ static void warn_of_open_ports(const struct orbitkv_options *v) {
 }
 
 /* Returns the exit code. */
-static int serve(struct oc_kv_manager *m, const char *ports_file, const sigset_t *signals) {
+static int serve(struct oc_kv_manager *m, struct orbitkv_options *v, const sigset_t *signals) {
+    const char *ports_file = v->ports_file;
     const struct oc_port ports[] = {{"grpc", m->peer.number},
                                     {"http", m->http.number},
                                     {"transfer", m->tcp.port},
@@ -106,6 +110,9 @@ static int serve(struct oc_kv_manager *m, const char *ports_file, const sigset_t
             oc_kv_manager_reload(m);
         }
         oc_kv_manager_renew(m);
+        if (signum == 0 && m->cfg.awaits_ip && orbitkv_config_find_ip(v)) {
+            oc_kv_manager_set_ip(m, v->routed_addr);
+        }
         if (signum != 0 || oc_mono_ns() >= report_ns) {
             report_ns = oc_mono_ns() + REPORT_NS;
             oc_kv_security_watch(&m->security);
@@ -142,7 +149,7 @@ int main(int argc, char **argv) {
     cfg.failed = on_failed;
     if (oc_kv_manager_start(&manager, &cfg, &err) == 0) {
         warn_of_open_ports(&values);
-        code = serve(&manager, values.ports_file, &signals);
+        code = serve(&manager, &values, &signals);
     } else {
         oc_log(OC_LOG_ERROR, "cannot start", OC_F_STR("reason", err.msg));
         code = 1;

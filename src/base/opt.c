@@ -276,6 +276,14 @@ static const char *env_find(char *const *envp, const char *name) {
     return NULL;
 }
 
+/* Kubernetes sets NAME_PORT=tcp://10.0.0.1:9000 for each Service. */
+static bool is_service_port(const char *name, const char *value) {
+    size_t len = strlen(name);
+
+    return len > 5 && strcmp(name + len - 5, "_PORT") == 0 &&
+           (strncmp(value, "tcp://", 6) == 0 || strncmp(value, "udp://", 6) == 0);
+}
+
 static int load_env(struct oc_opts *o, char *const *envp, struct oc_error *err) {
     for (size_t i = 0; i < o->table->count; i++) {
         const struct oc_opt *opt = &o->table->opts[i];
@@ -284,7 +292,7 @@ static int load_env(struct oc_opts *o, char *const *envp, struct oc_error *err) 
         const char *value = env_find(envp, oc_opt_env_name(o, opt, name));
         int r;
 
-        if (value == NULL || o->sources[i] == OC_OPT_FROM_FLAG ||
+        if (value == NULL || o->sources[i] == OC_OPT_FROM_FLAG || is_service_port(name, value) ||
             oc_opt_is_unset(opt, oc_span_str(value))) {
             continue;
         }

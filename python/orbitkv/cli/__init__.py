@@ -9,7 +9,7 @@ import sys
 from collections.abc import Sequence
 
 from .._client.errors import Error
-from . import _bench, _doctor, _drain, _drop, _gpu_check, _placement, _run, _status
+from . import _bench, _doctor, _drain, _drop, _gpu_check, _home, _placement, _run, _status, _stop
 from ._manager import DEFAULT_ADDRESS, Failure, printable
 
 
@@ -37,8 +37,9 @@ def _parser() -> argparse.ArgumentParser:
         command.add_argument(
             "--manager",
             metavar="HOST:PORT",
-            default=os.environ.get("ORBITKV_HTTP_ADDR") or DEFAULT_ADDRESS,
-            help="the manager's --http-addr (default: $ORBITKV_HTTP_ADDR, or %(default)s)",
+            default=os.environ.get("ORBITKV_HTTP_ADDR"),
+            help="the manager's --http-addr (default: $ORBITKV_HTTP_ADDR, or that of the manager "
+            f"at the engine socket, or {DEFAULT_ADDRESS})",
         )
         command.add_argument(
             "--token-file",
@@ -55,8 +56,21 @@ def _parser() -> argparse.ArgumentParser:
         command.add_argument("--json", action="store_true", help="print the result as JSON")
         module.add_arguments(command)
         command.set_defaults(run=module.run)
+    about = (_stop.__doc__ or "").splitlines()[0]
+    command = commands.add_parser("stop", help=about, description=_stop.__doc__)
+    _stop.add_arguments(command)
+    command.set_defaults(run=_stop.run)
     commands.add_parser("gpu-check", help=_gpu_check.__doc__)
     return parser
+
+
+def _find_manager(args: argparse.Namespace) -> str:
+    try:
+        return _home.http_address(getattr(args, "socket", None)) or DEFAULT_ADDRESS
+    except Failure:
+        if getattr(args, "engine", None):  # These checks need no manager.
+            return DEFAULT_ADDRESS
+        raise
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -67,6 +81,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         if words[:1] == ["run"]:
             return _run.main(words[1:])
         args = _parser().parse_args(words)
+        if "manager" in args and not args.manager:
+            args.manager = _find_manager(args)
         return int(args.run(args))
     except BrokenPipeError:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

@@ -17,7 +17,7 @@ from typing import Any
 from .._adapter.startup import warn_of_misspelt_variables
 from .._client.cache import Namespace
 from .._client.errors import Error
-from . import _doctor_engines, _etcd, _identities, _peer_reads
+from . import _doctor_engines, _etcd, _host_manager, _identities, _local, _peer_reads
 from ._manager import Failure, Manager, add_socket_argument, printable, shards_by_node, size
 from ._status import address_problems, stray_problem
 
@@ -60,6 +60,8 @@ def _restore(blocks: Namespace, key: bytes, data: bytes, missing: str) -> None:
 def _check_socket(manager: Manager, status: dict[str, Any], socket_path: str | None) -> str | None:
     """Connects as an engine in this environment would."""
     warn_of_misspelt_variables()
+    if not socket_path and status["socket"] == _local.sockets()[0]:  # `orbitkv run` looks there.
+        socket_path = status["socket"]
     try:
         manager.connect_as_engine(socket_path, "orbitkv doctor").close()
     except Failure as failure:
@@ -223,6 +225,8 @@ def _checks(manager: Manager, socket_path: str | None) -> Iterator[tuple[str, Ch
         return cache.namespace("orbitkv doctor", _BLOCK_BYTES)
 
     yield "ready", lambda: _check_ready(status)
+    if older := _host_manager.version_warning(status["version"]):
+        yield "version", lambda: f"{older}; restart it, as with `orbitkv stop` and `orbitkv run`"
     if any(status.get("security", {}).get(feature) for feature in _SECURITY_FEATURES):
         yield "security", lambda: _check_security(status)
     if status.get("events"):

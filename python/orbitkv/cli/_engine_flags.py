@@ -118,7 +118,8 @@ class Command:
             if not re.search("OrbitKV(Connector|Tier)", str(given)):
                 raise Failure(
                     f"{_TRANSFER} conflicts with OrbitKV: it names {connector!r}. Remove it, or "
-                    "list OrbitKVConnector first in a MultiConnector"
+                    "list both in a MultiConnector: OrbitKVConnector first, unless the other "
+                    "handles disaggregated prefill, as NixlConnector does"
                 )
         elif dotted:
             for key in sorted(_CONNECTOR.keys() - dotted.keys()):

@@ -4,7 +4,8 @@ usage: orbitkv run [MANAGER_FLAG...] -- vllm serve MODEL [FLAG...]
        orbitkv run [MANAGER_FLAG...] -- python -m sglang.launch_server --model-path MODEL [FLAG...]
 
 It adds the adapter's flags, prints them, and replaces itself with the engine. The manager outlives
-the engine. None is started if you name a socket, or if the manager is installed as a service.
+the engine, until `orbitkv stop`. As a container's command, it stops the manager after the engine.
+None is started if you name only a socket, or if the manager is installed as a service.
 
 `orbitkv-cache-manager --help` lists the manager's flags, such as:
   --pool-size SIZE        its memory, such as 200gb or 50% (default: up to 30gb)
@@ -14,19 +15,30 @@ the engine. None is started if you name a socket, or if the manager is installed
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shlex
 import shutil
 import signal
 import sys
+from typing import NoReturn
 
+from .._client.cache import DEFAULT_SOCKET
 from .._client.errors import Error
-from . import _host_manager
+from . import _container, _host_manager, _stop
+from ._container import Role
 from ._engine_flags import Command
-from ._host_manager import say
+from ._host_manager import HostManager, say
+from ._local import SOCKET_VARIABLE
 from ._manager import Failure, printable
 
 _HELP = {"-h", "--help"}
+# With the default drain timeout of 20 s, a container ends within the 30 s that Kubernetes allows.
+_BEYOND_DRAIN_S = 7
+
+
+class _TerminatedError(BaseException):
+    """SIGTERM has come before the engine's start."""
 
 
 def _split(words: list[str]) -> tuple[list[str], list[str]]:
@@ -38,19 +50,69 @@ def _split(words: list[str]) -> tuple[list[str], list[str]]:
     return words[: words.index("--")], words[words.index("--") + 1 :]
 
 
-def _provide_manager(flags: list[str], command: Command) -> None:
-    if socket := _host_manager.flag_value(flags, "bootstrap-socket"):
-        os.environ["ORBITKV_BOOTSTRAP_SOCKET"] = socket
-    if socket or command.names_socket:
+def _choose_manager(flags: list[str], command: Command) -> HostManager | None:
+    """None if the user provides it."""
+    has_options = any(flag.startswith("-") and "bootstrap-socket" not in flag for flag in flags)
+    if given := _host_manager.flag_value(flags, "bootstrap-socket"):
+        os.environ[SOCKET_VARIABLE] = given
+    socket = os.environ.get(SOCKET_VARIABLE)
+    if command.names_socket or (
+        socket and socket != DEFAULT_SOCKET and not (given and has_options)
+    ):
         say("starting no manager, because the engine is given a socket")
-        if [flag for flag in flags if flag.startswith("-") and "bootstrap-socket" not in flag]:
+        if has_options:
             say(_host_manager.UNUSED_FLAGS)
-        return
+        return None
+    if not socket or socket == DEFAULT_SOCKET:
+        socket = _host_manager.choose_socket()
+    if socket != DEFAULT_SOCKET:
+        os.environ[SOCKET_VARIABLE] = socket
+    return HostManager(flags, socket)
+
+
+def _ensure(manager: HostManager) -> None:
     try:
-        _host_manager.ensure(flags)
+        manager.ensure()
     except (Failure, Error, OSError) as error:
         say(f"warning: {error}")
         say("warning: the engine runs WITHOUT the cache until a manager answers")
+
+
+def _become(command: Command) -> NoReturn:
+    say(f"adding {shlex.join(command.added) or 'no flags'}")
+    for ignored_by_python in (signal.SIGPIPE, signal.SIGXFSZ):
+        signal.signal(ignored_by_python, signal.SIG_DFL)
+    try:
+        os.execvp(command.words[0], command.words)
+    except OSError as error:
+        print(f"orbitkv run: cannot run {command.words[0]!r}: {error.strerror}", file=sys.stderr)
+        sys.exit(1)
+
+
+def _on_sigterm(*_: object) -> None:
+    _container.hold_signals()
+    raise _TerminatedError
+
+
+def _run_in_container(manager: HostManager, command: Command, role: Role) -> int:
+    try:
+        signal.signal(signal.SIGTERM, _on_sigterm)
+        _ensure(manager)
+        if not manager.is_ours:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            _become(command)
+        _container.hold_signals()
+        code, was_terminated = _container.run_engine(lambda: _become(command))
+    except _TerminatedError:
+        code, was_terminated = 128 + signal.SIGTERM, True
+    if manager.is_ours and (role == Role.MAIN or was_terminated):
+        with contextlib.suppress(OSError):  # Nobody may be reading any more.
+            say("stopping the manager")
+        try:
+            _stop.stop(manager.home.socket, _BEYOND_DRAIN_S)
+        except (Failure, OSError) as error:
+            say(f"warning: {error}")
+    return code
 
 
 def main(words: list[str]) -> int:
@@ -68,13 +130,11 @@ def main(words: list[str]) -> int:
     except Failure as error:
         print(f"orbitkv run: {printable(error)}", file=sys.stderr)
         return 2
-    if not _HELP & {word.partition("=")[0] for word in engine}:
-        _provide_manager(flags, command)
-    say(f"adding {shlex.join(command.added) or 'no flags'}")
-    for ignored_by_python in (signal.SIGPIPE, signal.SIGXFSZ):
-        signal.signal(ignored_by_python, signal.SIG_DFL)
-    try:
-        os.execvp(command.words[0], command.words)
-    except OSError as error:
-        print(f"orbitkv run: cannot run {engine[0]!r}: {error.strerror}", file=sys.stderr)
-        return 1
+    asks_for_help = _HELP & {word.partition("=")[0] for word in engine}
+    if not asks_for_help and (manager := _choose_manager(flags, command)):
+        if (role := _container.role()) != Role.GUEST:
+            return _run_in_container(manager, command, role)
+        _ensure(manager)
+        if manager.home.state():
+            say("the manager outlives the engine; `orbitkv stop` stops it")
+    _become(command)

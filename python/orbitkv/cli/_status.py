@@ -80,8 +80,11 @@ def _reported_problems(members: Iterable[dict[str, Any]]) -> list[str]:
 
 
 def _count_engines(instances: Iterable[str]) -> int:
-    """An SGLang rank has one more connection for each host pool, or for its linker's copies."""
-    return len([name for name in instances if not re.fullmatch(r"sglang-\d+-pool", name)])
+    """Each vLLM engine has at most one scheduler here, and one worker of each rank. An SGLang rank
+    has one more connection for each host pool, or for its linker's copies."""
+    names = Counter(name for name in instances if not re.fullmatch(r"sglang-\d+-pool", name))
+    of_vllm = [names.pop(n) for n in list(names) if re.fullmatch(r"vllm-(scheduler|worker-.*)", n)]
+    return max(of_vllm, default=0) + names.total()
 
 
 def _figures(manager: Manager, status: dict[str, Any]) -> dict[str, Any]:
@@ -104,6 +107,7 @@ def _figures(manager: Manager, status: dict[str, Any]) -> dict[str, Any]:
         "peer_reads": _peer_reads.reads_by_peer((status["cluster"] or {}).get("members", [])),
         "stray_problem": stray_problem(status["cluster"]),
         "ssd_problems": status.get("ssd_problems", []),
+        "notes": status.get("notes", []),
         "shared_tier": status.get("shared"),
         "drain": (status["cluster"] or {}).get("pooling", {}).get("drain"),
         **{key: metrics.total(name) for key, name in _GAUGES.items()},
@@ -293,6 +297,8 @@ def _print(result: dict[str, Any]) -> None:
     for member in members:
         if member.get("problem"):
             print("\n" + printable(f"{member['node_id']} is not ready: {member['problem']}"))
+        for note in member.get("notes", []):
+            print("\n" + printable(f"{member['node_id']}: {note}"))
         for problem in member.get("ssd_problems", []):
             print("\n" + printable(f"{member['node_id']}, SSD tier: {problem}"))
         for problem in (member.get("shared_tier") or {}).get("problems", []):

@@ -284,6 +284,7 @@ static int init_machine(struct oc_kv_members *m, struct oc_error *err) {
                                           .catalog_node_count = m->cfg.catalog_node_count,
                                           .catalog_replicas = m->cfg.catalog_replicas,
                                           .automatic_placement = m->cfg.failover_s > 0,
+                                          .awaits_node_id = m->cfg.awaits_node_id,
                                           .ttl_s = m->cfg.ttl_s,
                                           .http_port = m->cfg.http_port};
 
@@ -333,6 +334,11 @@ int oc_kv_members_new(const struct oc_kv_members_config *cfg, struct oc_kv_membe
     }
     *ret = m;
     return 0;
+}
+
+void oc_kv_members_start(struct oc_kv_members *m) {
+    oc_kv_membership_set_endpoint(&m->machine, m->cfg.endpoint);
+    set_timer(m, 0);
 }
 
 void oc_kv_members_stop(struct oc_kv_members *m, void (*stopped)(void *arg), void *arg) {
@@ -511,8 +517,8 @@ bool oc_kv_members_drops(const struct oc_kv_members *m, const struct oc_kv_drop_
     return oc_kv_membership_follows_drops(&m->machine);
 }
 
-bool oc_kv_members_has_only_read_drops(const struct oc_kv_members *m) {
-    return oc_kv_membership_has_only_read_drops(&m->machine);
+bool oc_kv_members_is_known(const struct oc_kv_members *m) {
+    return m->has_joined || m->machine.pending.was_written;
 }
 
 struct oc_kv_drop_write *oc_kv_members_write_drops(struct oc_kv_members *m) {

@@ -20,13 +20,14 @@ struct oc_kv_members_config {
     size_t etcd_endpoint_count;
     const struct oc_etcd_access *etcd_access; /* may be NULL */
     const char *cluster_name, *node_id;
-    const char *endpoint;             /* ours: "ip:port" */
+    const char *endpoint;             /* ours: "ip:port"; empty until oc_kv_members_start */
     const char *key;                  /* the digest of our TLS key */
     const char *const *catalog_nodes; /* valid, distinct and sorted */
     size_t catalog_node_count;
     unsigned catalog_replicas; /* 0 is 1, or 2 with an automatic placement */
     unsigned failover_s;       /* the delay of core/kv/member/failover.h; 0: a fixed placement */
     unsigned ttl_s;
+    bool awaits_node_id; /* see oc_kv_membership_config */
     uint16_t http_port;
     /* The view, the placement, the drops, our incarnation or the result of oc_kv_members_admits
      * has changed. */
@@ -41,6 +42,8 @@ struct oc_kv_members_config {
 /* Starts registering. OC_E_INVALID names an etcd endpoint that cannot be used. */
 int oc_kv_members_new(const struct oc_kv_members_config *cfg, struct oc_kv_members **ret,
                       struct oc_error *err);
+/* Starts registering, once an endpoint that was empty has been filled in. */
+void oc_kv_members_start(struct oc_kv_members *m);
 /* Stops admitting, says goodbye, revokes the lease (waiting at most 3 s) and closes its
  * connections. */
 void oc_kv_members_stop(struct oc_kv_members *m, void (*stopped)(void *arg), void *arg);
@@ -53,7 +56,7 @@ bool oc_kv_members_admits(const struct oc_kv_members *m);
 bool oc_kv_members_admits_peer(const struct oc_kv_members *m, struct oc_span incarnation);
 /* Whether etcd is away, or peers may still be returning from that; see core/kv/member/outage.h. */
 bool oc_kv_members_in_outage(const struct oc_kv_members *m);
-/* NULL while we admit; otherwise a short constant text for /status that says why not. */
+/* NULL while we admit; otherwise a short text for /status that says why not. */
 const char *oc_kv_members_problem(const struct oc_kv_members *m);
 /* Whether we have ever admitted. */
 bool oc_kv_members_has_joined(const struct oc_kv_members *m);
@@ -104,14 +107,14 @@ bool oc_kv_members_successors(const struct oc_kv_members *m, struct oc_kv_hosts 
 
 /* etcd's record of drops as last seen, until control returns to the loop. True if it is current. */
 bool oc_kv_members_drops(const struct oc_kv_members *m, const struct oc_kv_drop_keys **ret);
-/* See oc_kv_membership_has_only_read_drops. */
-bool oc_kv_members_has_only_read_drops(const struct oc_kv_members *m);
+/* Whether the others' drops wait for this manager: it has joined, or has announced itself. */
+bool oc_kv_members_is_known(const struct oc_kv_members *m);
 /* As oc_kv_membership_write_drops. Success shows as a change. */
 struct oc_kv_drop_write *oc_kv_members_write_drops(struct oc_kv_members *m);
 /* The managers that have left without a goodbye, and another manager's report of one. */
 const struct oc_kv_departed *oc_kv_members_departed(const struct oc_kv_members *m);
 void oc_kv_members_note_departed(struct oc_kv_members *m, const struct oc_kv_member *member);
-/* While we wait for a crashed predecessor's lease: by when it should have expired. Otherwise 0. */
+/* While we wait for our node id: by when a dead holder's lease should have expired. Otherwise 0. */
 uint64_t oc_kv_members_predecessor_ns(const struct oc_kv_members *m);
 unsigned oc_kv_members_ttl_s(const struct oc_kv_members *m);
 

@@ -101,8 +101,27 @@ static bool write_record(struct oc_kv_dropper *d, uint64_t now_ns) {
     return true;
 }
 
+/* Whether it has the cluster's drops so far, and none can be confirmed behind its back. */
+static bool follows_cluster(const struct oc_kv_dropper *d) {
+    return d->members == NULL || (d->record.was_complete && oc_kv_members_is_known(d->members));
+}
+
+static bool knows_drops(void *dropper) {
+    const struct oc_kv_dropper *d = dropper;
+
+    return follows_cluster(d) && oc_kv_shared_problem(shared_of(d)) == NULL;
+}
+
+static void learn_from_ssd(void *dropper, const struct oc_kv_epochs *theirs) {
+    struct oc_kv_dropper *d = dropper;
+
+    if (oc_kv_epochs_merge(oc_kv_store_edit_epochs(store_of(d)), theirs)) {
+        epochs_changed(d);
+    }
+}
+
 static void release_withheld(struct oc_kv_dropper *d) {
-    if (d->members != NULL && !d->record.was_complete) {
+    if (!follows_cluster(d)) {
         return;
     }
     shared_of(d)->withheld = false;
@@ -115,7 +134,7 @@ const char *oc_kv_dropper_awaits(const struct oc_kv_dropper *d) {
     if (!oc_kv_store_withholds_entries(store_of(d)) && !shared_of(d)->withheld) {
         return NULL;
     }
-    if (d->members == NULL || d->record.was_complete) {
+    if (follows_cluster(d)) {
         return "asking the shared tier for dropped namespaces";
     }
     if (d->record.state == OC_KV_DROPS_PARTIAL) {
@@ -136,8 +155,7 @@ const char *oc_kv_dropper_doubt(const struct oc_kv_dropper *d) {
 }
 
 const char *oc_kv_dropper_problem(const struct oc_kv_dropper *d) {
-    if ((d->members == NULL || d->record.was_complete) &&
-        oc_mono_ns() > d->started_ns + DEADLINE_NS) {
+    if (follows_cluster(d) && oc_mono_ns() > d->started_ns + DEADLINE_NS) {
         return NULL;
     }
     return oc_kv_dropper_awaits(d);
@@ -157,6 +175,7 @@ static void advance(struct oc_kv_dropper *d, struct oc_kv_drop *drop) {
     OC_CHECK(oc_kv_epochs_raise(oc_kv_store_edit_epochs(store), drop->name, drop->epoch));
     epochs_changed(d);
     drop->version = oc_kv_store_epochs_version(store);
+    drop->revision = 0;
     d->write_ns = oc_loop_now(d->timer.loop).mono_ns;
 }
 
@@ -179,12 +198,16 @@ static int check_file(struct oc_kv_dropper *d, const struct oc_kv_drop *drop, bo
                         why.msg);
 }
 
-static int check_etcd(const struct oc_kv_dropper *d, const struct oc_kv_drop *drop, uint64_t now_ns,
+static int check_etcd(const struct oc_kv_dropper *d, struct oc_kv_drop *drop, uint64_t now_ns,
                       struct oc_error *err) {
     uint64_t predecessor_ns = oc_kv_members_predecessor_ns(d->members);
     uint64_t departure_ns = oc_kv_members_departed(d->members)->last_ns;
     bool recorded = oc_kv_drop_record_has(&d->record, drop->name, drop->epoch);
+    const struct oc_kv_drop_keys *keys;
 
+    if (recorded && drop->revision == 0 && oc_kv_members_drops(d->members, &keys)) {
+        drop->revision = keys->revision;
+    }
     if (predecessor_ns == 0 && !oc_kv_members_admits(d->members)) {
         return oc_error_set(err, OC_E_PRECONDITION,
                             "dropped on this manager, but it is not registered in etcd, so others "
@@ -198,11 +221,12 @@ static int check_etcd(const struct oc_kv_dropper *d, const struct oc_kv_drop *dr
                             "dropped on this manager, but not yet recorded in etcd");
     }
     if (predecessor_ns != 0) {
-        return oc_error_set(err, OC_E_PRECONDITION,
-                            "dropped and recorded in etcd, but this manager has restarted after a "
-                            "crash, and can confirm a drop only when its old lease has expired; "
-                            "repeat the drop in %" PRIu64 " s",
-                            (uint64_t)(oc_excess(predecessor_ns, now_ns) / OC_NS_PER_S + 2));
+        return oc_error_set(
+            err, OC_E_PRECONDITION,
+            "dropped and recorded in etcd, but this manager can confirm a drop only "
+            "when the earlier registration of its node id has expired; "
+            "repeat the drop in %" PRIu64 " s",
+            (uint64_t)(oc_excess(predecessor_ns, now_ns) / OC_NS_PER_S + 2));
     }
     /* This manager has met none of the members that a new etcd is still waiting for. */
     if (!d->record.was_complete && now_ns < drop->deadline_ns) {
@@ -215,7 +239,7 @@ static int check_etcd(const struct oc_kv_dropper *d, const struct oc_kv_drop *dr
 }
 
 /* 0, OC_AGAIN, or what has not confirmed. */
-static int check_drop(struct oc_kv_dropper *d, const struct oc_kv_drop *drop, uint64_t now_ns,
+static int check_drop(struct oc_kv_dropper *d, struct oc_kv_drop *drop, uint64_t now_ns,
                       struct oc_error *err) {
     const char *lagging = oc_kv_shared_holds(shared_of(d), drop->version)
                               ? oc_kv_dropper_unrecorded(d, drop->version)
@@ -400,6 +424,7 @@ void oc_kv_dropper_init(struct oc_kv_dropper *d, struct oc_kv_engines *engines,
     oc_list_init(&d->peers);
     oc_list_init(&d->drops);
     oc_timer_init(&d->timer, engines->loop, on_timer);
+    engines->cache->ssd.drops = (struct oc_kv_ssd_drops){learn_from_ssd, knows_drops, d};
     shared_of(d)->on_dropped = epochs_changed;
     shared_of(d)->on_dropped_arg = d;
     oc_kv_store_withhold_entries(store_of(d), (members != NULL || oc_kv_shared_on(shared_of(d))) &&
@@ -416,9 +441,6 @@ void oc_kv_dropper_members_changed(struct oc_kv_dropper *d) {
     const struct oc_kv_drop_keys *keys;
 
     bool is_current = oc_kv_members_drops(d->members, &keys);
-    if (!is_current && oc_kv_members_has_only_read_drops(d->members)) {
-        oc_kv_drop_record_observe(&d->record, keys, true, oc_mono_ns()); /* for this moment */
-    }
     oc_kv_drop_record_observe(&d->record, keys, is_current, oc_mono_ns());
     d->record.readers = oc_kv_drop_peers_readers(d);
     oc_kv_dropper_learn(d, &d->record.head);

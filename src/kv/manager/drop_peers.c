@@ -228,7 +228,8 @@ static void ask_departed(struct oc_kv_dropper *d, uint64_t wanted, uint64_t now_
 
     for (size_t i = departed->count; i-- > 0;) {
         const struct oc_kv_departed_member *e = &departed->items[i];
-        const struct drop_peer *p = e->state != OC_KV_DEPARTED_GONE ? peer_of(d, &e->member) : NULL;
+        bool takes_calls = e->state != OC_KV_DEPARTED_GONE && e->key_revision == 0;
+        const struct drop_peer *p = takes_calls ? peer_of(d, &e->member) : NULL;
 
         if (p != NULL && (p->failed < wanted || e->state == OC_KV_DEPARTED_UNASKED)) {
             ask(d, &e->member, wanted, oc_kv_departed_may_run(e) ? CALLS_MAX / 2 : CALLS_MAX / 8,
@@ -284,7 +285,12 @@ static bool departed_answered(struct oc_kv_dropper *d, const struct oc_kv_drop *
     for (size_t i = 0; i < departed->count; i++) {
         const struct oc_kv_departed_member *e = &departed->items[i];
 
-        if (!oc_kv_departed_may_run(e)) {
+        if (e->key_revision != 0 && (drop->revision == 0 || e->key_revision < drop->revision)) {
+            answered = false;
+            (void)oc_buf_printf(names, " %s (at %s)", e->member.node_id,
+                                e->member.endpoint); /* the rest is left out */
+        }
+        if (e->key_revision != 0 || !oc_kv_departed_may_run(e)) {
             continue;
         }
         const struct drop_peer *p = peer_of(d, &e->member);

@@ -13,6 +13,7 @@ struct oc_kv_drop {
     const struct oc_kv_digest *name; /* NULL, or `name_bytes` */
     struct oc_kv_digest name_bytes;
     uint64_t epoch, version, deadline_ns;
+    int64_t revision; /* of etcd's record when that was first seen to have it, or 0 */
     uint8_t tenant;
     bool repeated, is_model;
     bool is_known; /* a member lists the model */

@@ -22,6 +22,9 @@ struct oc_kv_engines {
     uint64_t instance_budget_bytes;
     unsigned max_sessions;
     struct oc_kv_tenants tenants;
+    /* The JSON text of Welcome.description, to be freed; NULL without memory. May be NULL. */
+    char *(*describe)(void *arg, uint8_t tenant);
+    void *describe_arg;
 
     struct oc_list sessions;
     struct oc_list polled; /* sessions that are served at the end of each loop iteration */

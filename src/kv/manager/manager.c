@@ -12,6 +12,7 @@
 #include "kv/manager/handoff.h"
 #include "kv/manager/footprint.h"
 #include "kv/manager/http/http.h"
+#include "kv/manager/http/status.h"
 #include "kv/manager/probe.h"
 #include "kv/manager/stage.h"
 
@@ -42,9 +43,31 @@ static void make_room_for_peers(void *worker) {
     oc_rpc_worker_close_idle(worker, OC_KV_CROWDED_IDLE_MS, OC_KV_CROWDED_NEW_MS);
 }
 
+/* The host of `addr` with another port. */
+static void at_port(const char *addr, unsigned port, char *ret, size_t bytes) {
+    (void)snprintf(ret, bytes, "%.*s:%u", (int)(strrchr(addr, ':') - addr), addr, port);
+}
+
+static int port_listen(struct oc_kv_manager *m, struct oc_kv_port *port, const char *addr,
+                       struct oc_listener **ret, struct oc_error *err) {
+    struct oc_worker_slot slot = {m->loop, on_accepted, port->worker};
+    struct oc_listener_config listener = {.addr = addr,
+                                          .flag = "--http-addr",
+                                          .max_connections = m->max_connections,
+                                          .workers = &slot,
+                                          .worker_count = 1};
+
+    if (port == &m->peer) {
+        listener.flag = "--addr";
+        listener.make_room = make_room_for_peers;
+    }
+    return oc_listener_open(m->loop, &listener, ret, err);
+}
+
 static int port_open(struct oc_kv_manager *m, struct oc_kv_port *port,
-                     const struct oc_rpc_config *rpc, const char *addr, const char *flag,
+                     const struct oc_rpc_config *rpc, const char *addr, bool may_differ,
                      struct oc_error *err) {
+    char other[sizeof m->endpoint];
     int r = oc_rpc_server_new(rpc, &port->server, err);
 
     if (r != 0) {
@@ -53,23 +76,32 @@ static int port_open(struct oc_kv_manager *m, struct oc_kv_port *port,
     if (oc_rpc_worker_new(port->server, m->loop, &m->services, &port->worker) != 0) {
         return no_memory(err);
     }
-    struct oc_worker_slot slot = {m->loop, on_accepted, port->worker};
-    struct oc_listener_config listener = {.addr = addr,
-                                          .flag = flag,
-                                          .max_connections = m->max_connections,
-                                          .workers = &slot,
-                                          .worker_count = 1};
-    if (port == &m->peer) {
-        listener.make_room = make_room_for_peers;
+    if ((r = port_listen(m, port, addr, &port->listener, err)) != 0 && may_differ) {
+        port->is_substitute = true;
+        at_port(addr, 0, other, sizeof other);
+        r = port_listen(m, port, other, &port->listener, err);
     }
-    r = oc_listener_open(m->loop, &listener, &port->listener, err);
     port->number = r == 0 ? oc_listener_port(port->listener) : 0;
+    if (r == 0 && port->is_substitute) {
+        oc_log(OC_LOG_WARN, "the default port is taken; using a free one", OC_F_STR("addr", addr),
+               OC_F_U64("port", port->number));
+    }
     return r;
+}
+
+/* Probes and scrapers know only the default port. Peers know the substitute, so that stays. */
+static int regain_http_port(void *arg, struct oc_error *err) {
+    struct oc_kv_manager *m = arg;
+
+    return port_listen(m, &m->http, m->cfg.http_addr, &m->http.regained, err);
 }
 
 static void port_close(struct oc_kv_port *port) {
     if (port->listener != NULL) {
         oc_listener_close(OC_TAKE(port->listener));
+    }
+    if (port->regained != NULL) {
+        oc_listener_close(OC_TAKE(port->regained));
     }
 }
 
@@ -82,29 +114,23 @@ static void port_done(struct oc_kv_port *port) {
     }
 }
 
-/* The host of --addr with another port. */
-static void peer_address(const struct oc_kv_manager *m, unsigned port, char *ret, size_t bytes) {
-    int host_len = (int)(strrchr(m->cfg.addr, ':') - m->cfg.addr);
-
-    (void)snprintf(ret, bytes, "%.*s:%u", host_len, m->cfg.addr, port);
-}
-
 /* Allocating the pool can take minutes, and the memory of a manager that already runs here. The
  * ports are not held meanwhile: a refused connection tells clients at once that nobody serves. */
 static int check_endpoints(const struct oc_kv_manager *m, struct oc_error *err) {
     char transfer_addr[sizeof m->endpoint];
     int r = oc_kv_engines_check(m->cfg.socket_path, m->cfg.other_socket_path, err);
 
-    if (r == 0) {
+    if (r == 0 && !m->cfg.http_port_may_differ) {
         r = oc_listener_check_port(m->cfg.http_addr, "--http-addr", err);
     }
     if (r != 0 || m->cfg.members.etcd_endpoint_count == 0) {
         return r;
     }
-    if ((r = oc_listener_check_port(m->cfg.addr, "--addr", err)) != 0) {
+    if (!m->cfg.peer_port_may_differ &&
+        (r = oc_listener_check_port(m->cfg.addr, "--addr", err)) != 0) {
         return r;
     }
-    peer_address(m, m->cfg.transfer_port, transfer_addr, sizeof transfer_addr);
+    at_port(m->cfg.addr, m->cfg.transfer_port, transfer_addr, sizeof transfer_addr);
     return oc_listener_check_port(transfer_addr, "--transfer-port", err);
 }
 
@@ -177,17 +203,17 @@ static int open_peer_ports(struct oc_kv_manager *m, struct oc_error *err) {
                                       .recheck_clients = m->tcp.server_tls != NULL,
                                       .methods = m->methods,
                                       .method_count = count + OC_KV_SOURCE_METHODS};
-    int r = port_open(m, &m->peer, &rpc, m->cfg.addr, "--addr", err);
+    int r = port_open(m, &m->peer, &rpc, m->cfg.addr, m->cfg.peer_port_may_differ, err);
     if (r != 0) {
         return r;
     }
     if (m->cfg.advertise_addr != NULL) {
         (void)snprintf(m->endpoint, sizeof m->endpoint, "%s", m->cfg.advertise_addr);
-    } else {
-        peer_address(m, m->peer.number, m->endpoint, sizeof m->endpoint);
+    } else if (!m->cfg.awaits_ip) {
+        at_port(m->cfg.addr, m->peer.number, m->endpoint, sizeof m->endpoint);
     }
     m->tcp.advertised_port = m->cfg.advertise_transfer_port;
-    peer_address(m, m->cfg.transfer_port, addr, sizeof addr);
+    at_port(m->cfg.addr, m->cfg.transfer_port, addr, sizeof addr);
     m->transfer.tcp = &m->tcp;
     r = oc_kv_tcp_open(&m->tcp, addr, m->max_connections, err);
     return r != 0 ? r : oc_kv_transports_open(&m->transports, &m->transfer, &m->source, err);
@@ -267,6 +293,8 @@ static int start_serving(void *arg, struct oc_error *err) {
     const struct oc_rpc_config http = oc_kv_http_config(m);
 
     m->engines.loop = m->loop;
+    m->engines.describe = oc_kv_manager_describe;
+    m->engines.describe_arg = m;
     oc_kv_cache_start(&m->cache, m->loop, m->cfg.queue);
     oc_kv_hints_start(&m->cache.hints, m->cache.store, m->loop, m->cfg.retain_limit_bytes);
     oc_kv_census_taker_init(&m->census, m->loop, &m->cache.demand, &m->engines);
@@ -274,7 +302,7 @@ static int start_serving(void *arg, struct oc_error *err) {
     oc_kv_events_start(&m->events, m->loop, m->cache.store);
     int r = oc_kv_engines_open(&m->engines, m->cfg.socket_path, m->cfg.other_socket_path, err);
     if (r == 0) {
-        r = port_open(m, &m->http, &http, m->cfg.http_addr, "--http-addr", err);
+        r = port_open(m, &m->http, &http, m->cfg.http_addr, m->cfg.http_port_may_differ, err);
     }
     if (r == 0 && m->lanes != NULL) {
         r = join_cluster(m, err);
@@ -482,6 +510,22 @@ int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_conf
     return r;
 }
 
+static int start_registering(void *arg, struct oc_error *err) {
+    struct oc_kv_manager *m = arg;
+
+    (void)err; /* cannot fail */
+    at_port(m->cfg.advertise_addr, m->peer.number, m->endpoint, sizeof m->endpoint);
+    oc_kv_members_start(m->transfer.members);
+    return 0;
+}
+
+void oc_kv_manager_set_ip(struct oc_kv_manager *m, const char *addr) {
+    OC_CHECK(m->cfg.awaits_ip);
+    m->cfg.awaits_ip = false;
+    m->cfg.advertise_addr = addr;
+    (void)oc_workers_run(m->control, 0, start_registering, m, NULL); /* cannot fail */
+}
+
 /* ---- reload ---- */
 
 /* New connections show the new certificate before the old one expires. */
@@ -512,6 +556,9 @@ static int use_credentials(void *arg, struct oc_error *err) {
 }
 
 void oc_kv_manager_renew(struct oc_kv_manager *m) {
+    if (m->http.is_substitute && m->http.regained == NULL) {
+        (void)oc_workers_run(m->control, 0, regain_http_port, m, NULL); /* it may still be taken */
+    }
     if (oc_kv_security_renew(&m->security)) {
         (void)oc_workers_run(m->control, 0, use_certificates, m, NULL); /* cannot fail */
     }

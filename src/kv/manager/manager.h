@@ -34,6 +34,10 @@ struct oc_kv_manager_config {
     const char *socket_path, *http_addr, *allowed_hosts;
     const char *other_socket_path; /* used if socket_path is taken; may be NULL */
     bool metrics, remote_admin;
+    /* Nobody has asked for these ports, so a free one replaces one that is taken. */
+    bool http_port_may_differ, peer_port_may_differ;
+    bool is_started_by_run;
+    const char *settings; /* a JSON object of the options that differ from their defaults */
     struct oc_kv_security_config security;
     struct oc_kv_tenants tenants;
     struct oc_kv_events_config events; /* the manager fills in the tokens */
@@ -43,6 +47,7 @@ struct oc_kv_manager_config {
     struct oc_kv_members_config members;
     const char *addr;           /* to listen on */
     const char *advertise_addr; /* a concrete "ip:port"; NULL if `addr` is that */
+    bool awaits_ip;             /* `addr` has none, until oc_kv_manager_set_ip */
     uint16_t transfer_port;
     uint16_t advertise_transfer_port; /* 0: the port that it listens on */
     unsigned transfer_fanout;
@@ -61,6 +66,8 @@ struct oc_kv_port {
     struct oc_rpc_worker *worker;
     struct oc_listener *listener;
     uint16_t number;
+    bool is_substitute;           /* the configured port was taken */
+    struct oc_listener *regained; /* on that port, once it was free */
 };
 
 struct oc_kv_manager {
@@ -106,10 +113,13 @@ struct oc_kv_manager {
  * even if this fails. `m` must be zeroed. */
 int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_config *cfg,
                         struct oc_error *err);
+/* Lets a manager with `awaits_ip` join. The port of `addr` is ignored. On the thread that started
+ * it. */
+void oc_kv_manager_set_ip(struct oc_kv_manager *m, const char *addr);
 /* Reads the certificates, tokens and password again. On the thread that started it. */
 void oc_kv_manager_reload(struct oc_kv_manager *m);
-/* Reads the TLS and token files again if they have changed. The same thread calls it every second.
- */
+/* Reads the TLS and token files again if they have changed, and tries an HTTP port that was taken.
+ * The same thread calls it every second. */
 void oc_kv_manager_renew(struct oc_kv_manager *m);
 /* Leaves the cluster and frees everything. False if something did not end in time: then exit. If
  * `transports.te_loaded`, Mooncake's threads and the memory that they use remain: leave by _exit.

@@ -186,44 +186,36 @@ static bool file_size(const struct oc_kv_files *f, uint64_t id, const char *suff
     return regular;
 }
 
-/* False if it is damaged. */
-static bool recover_segment(struct oc_kv_files *f, struct oc_kv_ssd_index *x,
-                            struct oc_kv_volume *v, uint64_t id) {
-    OC_CLEANUP(oc_free_ptr) uint8_t *index = NULL;
-    uint64_t data_bytes, index_bytes;
-    size_t len;
-
-    v->next_id = id + 1;
-    if (!f->has_state || !file_size(f, id, BLOCKS, &data_bytes) ||
-        !file_size(f, id, INDEX, &index_bytes)) {
+void oc_kv_files_load(const struct oc_kv_files *f, uint64_t id, struct oc_kv_found_segment *ret) {
+    *ret = (struct oc_kv_found_segment){.id = id};
+    ret->exists = f->has_state && file_size(f, id, BLOCKS, &ret->data_bytes) &&
+                  file_size(f, id, INDEX, &ret->index_bytes);
+    if (ret->exists) {
+        ret->is_damaged = read_file(f, name_of(id, INDEX).text, &ret->index, &ret->index_len) != 0;
+    } else {
         oc_kv_files_delete(f, id);
-        return f->has_state; /* a crash can leave one file without the other */
+        ret->is_damaged = !f->has_state; /* a crash can leave one file without the other */
     }
-    int errnum = read_file(f, name_of(id, INDEX).text, &index, &len);
-    return oc_kv_volume_recover(x, v, id, data_bytes, index_bytes, oc_span(index, len)) == 0 &&
-           errnum == 0;
 }
 
-int oc_kv_files_recover(struct oc_kv_files *f, struct oc_kv_ssd_index *x, struct oc_kv_volume *v,
-                        uint64_t *damaged, struct oc_error *err) {
+int oc_kv_files_list(struct oc_kv_files *f, struct oc_kv_segment_ids *ret, struct oc_error *err) {
     struct dirent **entries;
     int count = scandirat(f->fd, ".", &entries, is_ours, alphasort);
 
     if (count < 0) {
         return unusable(f, errno, "list", err);
     }
+    *ret = (struct oc_kv_segment_ids){.items = calloc((size_t)count + 1, sizeof *ret->items)};
     for (int i = 0; i < count; i++) {
         uint64_t id = strtoull(entries[i]->d_name + strlen(PREFIX), NULL, 16);
 
-        if (id >= v->next_id) {
-            if (!recover_segment(f, x, v, id)) {
-                (*damaged)++;
-            }
+        if (ret->items != NULL && (ret->count == 0 || ret->items[ret->count - 1] != id)) {
+            ret->items[ret->count++] = id;
         }
         free(entries[i]);
     }
     free(entries);
-    return 0;
+    return ret->items != NULL ? 0 : unusable(f, ENOMEM, "list", err);
 }
 
 /* ---- on I/O threads ---- */

@@ -27,10 +27,22 @@ struct oc_kv_files {
 int oc_kv_files_open(struct oc_kv_files *f, const char *path, struct oc_kv_epochs *epochs,
                      struct oc_error *err);
 void oc_kv_files_close(struct oc_kv_files *f);
-/* Adds its segments to the volume. Without a state it deletes them, since they may have been
- * dropped. Adds the number of damaged files to *damaged. */
-int oc_kv_files_recover(struct oc_kv_files *f, struct oc_kv_ssd_index *x, struct oc_kv_volume *v,
-                        uint64_t *damaged, struct oc_error *err);
+
+struct oc_kv_segment_ids {
+    uint64_t *items; /* ascending, each once; to be freed */
+    size_t count;
+};
+int oc_kv_files_list(struct oc_kv_files *f, struct oc_kv_segment_ids *ret, struct oc_error *err);
+
+struct oc_kv_found_segment {
+    uint64_t id, data_bytes, index_bytes;
+    uint8_t *index; /* what could be read of it; to be freed */
+    size_t index_len;
+    bool exists, is_damaged;
+};
+/* Deletes a segment that lacks a file. Without a state it deletes any, since it may have been
+ * dropped. */
+void oc_kv_files_load(const struct oc_kv_files *f, uint64_t id, struct oc_kv_found_segment *ret);
 
 /* The free space of the file system, less a reserve for others. */
 uint64_t oc_kv_files_room(const struct oc_kv_files *f);

@@ -18,11 +18,31 @@ struct oc_kv_reader {
     uint64_t progress; /* of the batch, at the last tick */
 };
 
+/* A directory that was left out is tried again; see attach.c. */
+struct oc_kv_attachment {
+    enum {
+        OC_KV_ATTACH_OPEN,  /* the next job opens it */
+        OC_KV_ATTACH_DROPS, /* it is open, and the manager may not know every drop */
+        OC_KV_ATTACH_LIST,  /* the next job lists its segments */
+        OC_KV_ATTACH_LOAD,  /* the next job reads the index of one */
+    } step;
+    uint64_t due_ns;
+    struct oc_kv_segment_ids ids;
+    size_t loaded;
+    /* The results of a job. */
+    int code;
+    struct oc_error error;
+    struct oc_kv_files files;
+    struct oc_kv_epochs epochs;
+    struct oc_kv_found_segment segment;
+};
+
 struct oc_kv_path {
     struct oc_kv_ssd *ssd;
     struct oc_kv_volume volume;
     struct oc_kv_files files;
-    struct oc_error failure;   /* why it was left out at start; it then has no capacity */
+    struct oc_error failure; /* why it is left out; it then has no capacity */
+    struct oc_kv_attachment attachment;
     struct oc_movers *threads; /* one for each reader, and one for the writes */
 
     struct oc_kv_reader *readers;
@@ -57,7 +77,20 @@ struct oc_kv_path {
     bool state_saved, state_deleted, lacks_inodes;
 };
 
+static inline bool oc_kv_path_is_left_out(const struct oc_kv_path *p) {
+    return p->failure.code != 0;
+}
+
+/* ---- attach.c ---- */
+/* Recovers the directories that are open, and leaves out the others. It blocks. */
+int oc_kv_paths_recover(struct oc_kv_ssd *ssd, struct oc_error *err);
+/* Starts the next job of a directory that is left out and not `writing`, if one is due. */
+void oc_kv_path_attach(struct oc_kv_path *p, uint64_t now_ns);
+void oc_kv_attachment_done(struct oc_kv_attachment *a);
+
 /* ---- ssd.c ---- */
+/* Sets its capacity by the free space. */
+void oc_kv_path_fit(struct oc_kv_path *p, uint64_t room_bytes);
 /* Looks for something to write, or for the end of a stop, in a moment. */
 void oc_kv_ssd_wake(void *ssd);
 void oc_kv_path_count_fallbacks(const struct oc_kv_path *p, const struct oc_kv_ring *ring);

@@ -34,10 +34,6 @@ void oc_kv_path_count_fallbacks(const struct oc_kv_path *p, const struct oc_kv_r
     }
 }
 
-static bool is_left_out(const struct oc_kv_path *p) {
-    return p->failure.code != 0;
-}
-
 /* ---- capacity ---- */
 
 static void set_capacity(struct oc_kv_path *p, uint64_t available_bytes) {
@@ -59,7 +55,7 @@ static uint64_t available_to(const struct oc_kv_path *p, uint64_t room_bytes) {
     uint64_t total = p->volume.used + room_bytes, count = 1;
 
     for (const struct oc_kv_path *q = p->ssd->paths; q < p->ssd->paths + p->ssd->path_count; q++) {
-        if (q != p && !is_left_out(q) && q->files.device == p->files.device &&
+        if (q != p && !oc_kv_path_is_left_out(q) && q->files.device == p->files.device &&
             q->files.size == p->files.size) {
             total += q->volume.used;
             count++;
@@ -68,6 +64,10 @@ static uint64_t available_to(const struct oc_kv_path *p, uint64_t room_bytes) {
     uint64_t part = total / count;
 
     return p->volume.used + oc_min(room_bytes, part - oc_min(part, p->volume.used));
+}
+
+void oc_kv_path_fit(struct oc_kv_path *p, uint64_t room_bytes) {
+    set_capacity(p, available_to(p, room_bytes));
 }
 
 static bool watches_free_space(const struct oc_kv_path *p) {
@@ -253,6 +253,8 @@ static void on_work(struct oc_timer *timer) {
         if (!p->volume.paused && !p->writing) {
             start_write(p, now_ns);
             ssd->next_path = p->write.count > 0 ? (size_t)(p - ssd->paths) + 1 : ssd->next_path;
+        } else if (oc_kv_path_is_left_out(p) && !p->writing && ssd->stop_ns == 0) {
+            oc_kv_path_attach(p, now_ns);
         }
         if (p->writing) {
             writing++;
@@ -300,11 +302,11 @@ static bool durable(struct oc_kv_tier *tier, uint64_t epochs_version) {
     for (const struct oc_kv_path *p = ssd->paths; p < ssd->paths + ssd->path_count; p++) {
         if (p->durable_version >= epochs_version) {
             recorded++;
-        } else if (!is_left_out(p)) {
+        } else if (!oc_kv_path_is_left_out(p)) {
             return false;
         }
     }
-    return oc_kv_quorum_records_drops(ssd->path_count, recorded);
+    return ssd->cfg.starts_without_paths || oc_kv_quorum_records_drops(ssd->path_count, recorded);
 }
 
 static const struct oc_kv_tier_ops ops = {.source = OC_KV_FROM_SSD,
@@ -345,80 +347,17 @@ static int open_readers(struct oc_kv_path *p, struct oc_error *err) {
 static int open_path(struct oc_kv_path *p, const char *path, struct oc_error *err) {
     int r = oc_kv_files_open(&p->files, path, oc_kv_store_edit_epochs(p->ssd->store), &p->failure);
 
-    if (p->files.errnum != 0) {
-        return 0;
+    if (r != 0 && p->files.errnum == 0 && !p->ssd->cfg.starts_without_paths) {
+        return oc_error_set(err, r, "%s", p->failure.msg);
     }
-    return r != 0 ? oc_error_set(err, r, "%s", p->failure.msg) : open_readers(p, err);
-}
-
-/* That is a mistake in the configuration, and no failed drive. */
-static bool all_paths_are_wrong(const struct oc_kv_ssd *ssd) {
-    for (size_t i = 0; i < ssd->path_count; i++) {
-        int errnum = ssd->paths[i].files.errnum;
-
-        if (errnum != ENOENT && errnum != ENOTDIR && errnum != EACCES && errnum != ENAMETOOLONG) {
-            return false;
-        }
-    }
-    return ssd->path_count > 0;
-}
-
-/* Their files stay as they are, for a start that can read more directories. */
-static void refuse_paths_without_quorum(struct oc_kv_ssd *ssd) {
-    size_t states = 0, unreadable = 0;
-
-    for (const struct oc_kv_path *p = ssd->paths; p < ssd->paths + ssd->path_count; p++) {
-        if (p->files.has_state) {
-            states++;
-        } else if (is_left_out(p)) {
-            unreadable++;
-        }
-    }
-    if (states == 0 || oc_kv_quorum_knows_drops(ssd->path_count, states, unreadable)) {
-        return;
-    }
-    for (struct oc_kv_path *p = ssd->paths; p < ssd->paths + ssd->path_count; p++) {
-        if (!is_left_out(p)) {
-            oc_error_set(&p->failure, OC_E_PRECONDITION,
-                         "'%.150s' is kept but not used, because only the unreadable directories "
-                         "may know of a drop",
-                         p->files.path);
-        }
-    }
-}
-
-/* Among the usable directories, so that adding a wrong path evicts nothing from them. */
-static void divide_capacity(struct oc_kv_ssd *ssd) {
-    size_t usable = 0;
-
-    for (size_t i = 0; i < ssd->path_count; i++) {
-        if (!is_left_out(&ssd->paths[i])) {
-            usable++;
-        }
-    }
-    for (size_t i = 0; usable > 0 && i < ssd->path_count; i++) {
-        struct oc_kv_path *p = &ssd->paths[i];
-
-        p->capacity_bytes = p->volume.capacity = ssd->cfg.capacity_bytes / usable;
-    }
-}
-
-static void leave_out(struct oc_kv_path *p) {
-    p->capacity_bytes = p->volume.capacity = 0;
-    p->volume.paused = true;
-    p->resume_ns = UINT64_MAX;
-    p->durable_version = oc_kv_store_epochs_version(p->ssd->store); /* no drop waits for that one */
-    /* Chains that it cuts are whole again when it returns, so they leave only to make room. */
-    oc_kv_store_begin_unproven_gap(p->ssd->store);
-    oc_log(OC_LOG_WARN, "starting without an SSD directory; repair it and restart",
-           OC_F_STR("cause", p->failure.msg));
+    return open_readers(p, err);
 }
 
 bool oc_kv_ssd_path_fails(const struct oc_kv_ssd *ssd, size_t path, struct oc_error *why) {
     const struct oc_kv_path *p = &ssd->paths[path];
 
-    if (is_left_out(p)) {
-        oc_error_set(why, OC_E_UNAVAILABLE, "started without a directory: %s", p->failure.msg);
+    if (oc_kv_path_is_left_out(p)) {
+        oc_error_set(why, OC_E_UNAVAILABLE, "running without a directory: %s", p->failure.msg);
     } else if (p->write_errno != 0) {
         oc_error_set(why, OC_E_UNAVAILABLE, "cannot write to '%s': %s", p->files.path,
                      strerror(p->write_errno));
@@ -430,34 +369,6 @@ bool oc_kv_ssd_path_fails(const struct oc_kv_ssd *ssd, size_t path, struct oc_er
         return false;
     }
     return true;
-}
-
-static int recover_paths(struct oc_kv_ssd *ssd, struct oc_error *err) {
-    struct oc_kv_path *end = ssd->paths + ssd->path_count;
-
-    if (all_paths_are_wrong(ssd)) {
-        return oc_error_set(err, ssd->paths->failure.code, "%s", ssd->paths->failure.msg);
-    }
-    refuse_paths_without_quorum(ssd);
-    divide_capacity(ssd);
-    oc_kv_store_set_ssd_capacity(ssd->store, ssd->cfg.capacity_bytes);
-    for (struct oc_kv_path *p = ssd->paths; p < end; p++) {
-        if (is_left_out(p) || oc_kv_files_recover(&p->files, &ssd->index, &p->volume, &p->damaged,
-                                                  &p->failure) != 0) {
-            leave_out(p);
-        }
-    }
-    for (struct oc_kv_path *p = ssd->paths; p < end; p++) {
-        if (is_left_out(p)) {
-            continue;
-        }
-        set_capacity(p, available_to(p, oc_kv_files_room(&p->files)));
-        oc_kv_count(ssd->metrics, OC_KV_S_DAMAGED, 0, (int64_t)p->damaged);
-        oc_log(p->damaged > 0 ? OC_LOG_WARN : OC_LOG_INFO, "opened an SSD cache",
-               OC_F_STR("path", p->files.path), OC_F_U64("capacity_bytes", p->volume.capacity),
-               OC_F_U64("used_bytes", p->volume.used), OC_F_U64("damaged_segments", p->damaged));
-    }
-    return 0;
 }
 
 int oc_kv_ssd_open(struct oc_kv_ssd *ssd, const struct oc_kv_ssd_config *cfg,
@@ -491,7 +402,7 @@ int oc_kv_ssd_open(struct oc_kv_ssd *ssd, const struct oc_kv_ssd_config *cfg,
             oc_min(cfg->write_batch_bytes, oc_kv_store_capacity(store) / POOL_PART / count);
     }
     oc_kv_store_apply_epochs(store); /* which has each directory save the merged state */
-    return r != 0 ? r : recover_paths(ssd, err);
+    return r != 0 ? r : oc_kv_paths_recover(ssd, err);
 }
 
 void oc_kv_ssd_start(struct oc_kv_ssd *ssd, struct oc_loop *loop) {
@@ -527,6 +438,7 @@ void oc_kv_ssd_close(struct oc_kv_ssd *ssd) {
             oc_kv_ring_free(p->readers[j].ring);
         }
         free(p->readers);
+        oc_kv_attachment_done(&p->attachment);
         free(p->move_buffer);
         oc_buf_done(&p->state);
         oc_kv_ring_free(p->ring);

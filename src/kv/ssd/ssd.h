@@ -18,6 +18,9 @@ struct oc_kv_ssd_config {
     size_t path_count;
     uint64_t capacity_bytes; /* of all directories together */
     unsigned free_percent;   /* of each file system, which stays free */
+    /* No directory fails the start, and drops do not wait for one that is left out. The owner's
+     * own record of drops covers those. */
+    bool starts_without_paths;
     enum oc_kv_write_policy policy;
     enum oc_kv_ssd_backend backend;
     uint64_t write_batch_bytes;
@@ -26,9 +29,17 @@ struct oc_kv_ssd_config {
     uint64_t read_timeout_ms;
 };
 
+/* For a directory that returns while the manager runs. */
+struct oc_kv_ssd_drops {
+    void (*learn)(void *arg, const struct oc_kv_epochs *recorded); /* merges and applies them */
+    bool (*are_known)(void *arg); /* whether the store's epochs have every confirmed drop */
+    void *arg;
+};
+
 struct oc_kv_ssd {
     struct oc_kv_tier tier;
     struct oc_kv_ssd_config cfg;
+    struct oc_kv_ssd_drops drops; /* until it is set, no directory returns */
     struct oc_kv_store *store;
     struct oc_kv_ssd_index index;
     uint8_t *pool;

@@ -67,3 +67,8 @@ def test_a_host_behind_mapped_ports_advertises_them(kv, lan):
     a = start(kv, etcd, hosts[0], "a")
     b = start(kv, etcd, hosts[1], "b", *mapped)
     assert_shared(a, b, ["10.0.0.1:50055", "10.0.0.2:31000"])
+
+
+def test_the_variables_of_a_kubernetes_service_are_no_options(kv):
+    manager = kv.manager(env={"ORBITKV_TRANSFER_PORT": "tcp://10.96.0.7:7001"})
+    assert "ORBITKV_TRANSFER_PORT" not in manager.log()

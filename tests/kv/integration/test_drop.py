@@ -5,7 +5,7 @@ import shutil
 import socket
 import struct
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 from kvharness import DROPS_KEY, hashes, payload, wait_for
@@ -544,7 +544,7 @@ def fill_up(etcd):
     etcd.call("maintenance/alarm", action="ACTIVATE", alarm="NOSPACE", memberID=member)
 
 
-def test_a_start_without_etcd_withholds_only_recovered_blocks_until_it_can_read(kv, disk):
+def test_a_start_without_etcd_withholds_only_recovered_blocks_until_drops_ask_it(kv, disk):
     etcd = kv.etcd()
     a = kv.member(etcd, "a", "a", *ssd(disk), "--drain-timeout-secs=0")
     for name in ("model", "saved again"):
@@ -562,10 +562,67 @@ def test_a_start_without_etcd_withholds_only_recovered_blocks_until_it_can_read(
     assert is_absent(model(a))
 
     etcd.resume()
-    blocks = model(a)
-    wait_for(lambda: blocks.lookup(KEYS), "a to read the drops")
+    blocks, errors = model(a), "orbitkv_membership_etcd_errors_total"
+    refused = a.metric(errors)
+    wait_for(lambda: a.metric(errors) >= refused + 2, "a to read the drops, and to get no lease")
+    assert is_absent(blocks)
+    (alarm,) = etcd.call("maintenance/alarm", action="GET")["alarms"]
+    etcd.call("maintenance/alarm", action="DEACTIVATE", **alarm)
+    a.wait_until(a.is_ready, "a to register")
     assert restored(blocks, KEYS) == OLD
-    assert a.metric("orbitkv_membership_registrations_total") == 0
+
+
+def waiting_manager(kv, etcd, disk):
+    """It serves OLD from its SSD, and waits for the node id b."""
+    first = kv.member(etcd, "first", "a", *ssd(disk), "--drain-timeout-secs=0")
+    assert model(first).save(KEYS, OLD) == model(first, "other").save(KEYS, OLD) == 8
+    wait_idle(first)
+    assert first.stop() == 0
+    holder = kv.member(etcd, "b", "a", LONG_LEASE, NO_STALLS)
+    waiting = kv.member(etcd, "b", "a", *ssd(disk), "--started-by-run", LONG_LEASE, start=False)
+    blocks = model(waiting.start(ready=False))
+    wait_for(lambda: blocks.lookup(KEYS), "the waiting manager to serve its SSD")
+    assert restored(blocks, KEYS) == OLD
+    return holder, waiting
+
+
+def test_a_manager_that_waits_for_its_node_id_confirms_drops(kv, disk):
+    etcd = kv.etcd()
+    a = kv.member(etcd, "a", "a")
+    holder, waiting = waiting_manager(kv, etcd, disk)
+    assert "already has a live registration" in waiting.get("/ready")[1]
+    blocks = model(waiting)
+    waiting.pause()
+    with ThreadPoolExecutor() as pool:
+        reply = pool.submit(model(a).drop)
+        wait_for(lambda: "another manager has dropped" in holder.log(), "the holder to drop")
+        assert not wait([reply], timeout=1.5).done
+        waiting.resume()
+        reply.result()
+    assert is_absent(blocks)
+
+    assert holder.stop() == 0
+    wait_members(a, waiting)
+    waiting.sync()
+    assert restored(model(a, "other"), KEYS) == OLD
+    assert run(a, "drop", "all").returncode == 0
+
+
+@pytest.mark.long
+def test_a_waiting_manager_that_has_lost_etcd_is_named(kv, disk):
+    etcd, prefix = kv.etcd(), "/orbitkv/v1/orbitkv/pending/"
+    a = kv.member(etcd, "a", "a", NO_STALLS)
+    holder, waiting = waiting_manager(kv, etcd, disk)
+    waiting.pause()
+    assert holder.stop() == 0
+    assert (
+        f"not yet confirmed by: b (at 127.0.0.1:{waiting.grpc_port})"
+        in run(a, "drop", "all").stderr
+    )
+    (entry,) = etcd.entries(prefix).values()
+    etcd.call("lease/revoke", ID=entry["lease"])
+    assert run(a, "drop", "all").stderr.endswith("if they still run: b\n")
+    waiting.resume()
 
 
 def test_a_drop_that_a_full_etcd_refuses_does_not_disturb_the_members(kv):

@@ -5,8 +5,9 @@ import os
 import shutil
 
 import pytest
-from kvpeers import restored
-from kvssd import record, ssd
+from kvharness import wait_for
+from kvpeers import PATIENT, restored
+from kvssd import record, ssd, wait_idle
 from test_cli import problems, run
 from test_ssd import FAILING, MIB, ON_SSD, model, on_ssd_only, refusal, wait_for_idle_directories
 
@@ -133,3 +134,48 @@ def test_without_its_only_drive_a_manager_serves_but_confirms_no_drop(kv):
     assert problems(manager)["DRAM"] is None
     status, text = manager.post("/cache/drop?namespace=all")
     assert status == 503 and "SSD directories" in text
+
+
+@pytest.mark.parametrize("obstacle", ["locked", "missing"])
+def test_a_manager_from_run_takes_its_directory_into_use_later(kv, obstacle):
+    drive = kv.directory / "volume/ssd"
+    drive.parent.mkdir()
+    old = kv.manager(*ssd(drive))
+    kept, data = on_ssd_only(old, 8)
+    assert old.connect().namespace("dropped", 4).save([b"key"], b"data") == 1
+    wait_idle(old)
+    if obstacle == "missing":
+        assert old.stop() == 0
+        drive.parent.rename(kv.directory / "unmounted")
+
+    new = kv.manager(*ssd(drive), "--started-by-run")
+    status = run(new, "status")
+    assert status.returncode == 1 and str(drive) in status.stdout
+    assert model(new).save(kept[:3], data[: len(data) // 8 * 3]) == 3
+    dropped = new.connect().namespace("dropped", 4)
+    dropped.drop()
+    if obstacle == "missing":
+        (kv.directory / "unmounted").rename(drive.parent)
+    else:
+        assert old.stop() == 0
+    new.wait_metric(FAILING, 0)
+    assert (new.metric(ON_SSD), new.metric("orbitkv_cache_resident_blocks")) == (8, 3)
+    assert dropped.lookup([b"key"]) == 0
+    later, more = on_ssd_only(new, 4, seed=1)
+    assert (restored(model(new), kept), restored(model(new), later)) == (data, more)
+
+
+def test_a_directory_that_returns_brings_its_drops_and_announces_its_blocks(kv):
+    etcd, drive = kv.etcd(), kv.directory / "drive"
+    old = kv.manager(*ssd(drive))
+    keys, data = on_ssd_only(old, 8)
+    old.connect().namespace("dropped", 4).drop()
+    peer = kv.member(etcd, "peer", ["peer"], *PATIENT)
+    new = kv.member(etcd, "new", ["peer"], *ssd(drive), "--started-by-run", *PATIENT)
+    assert peer.connect().drop_mark() == 1
+    mark = old.connect().drop_mark()
+    assert old.stop() == 0
+    new.wait_metric(FAILING, 0)
+    new.sync()
+    assert restored(model(peer), keys) == data
+    wait_for(lambda: peer.connect().drop_mark() == mark, "the peer to learn of the drop")

@@ -81,3 +81,11 @@ def test_the_doctor_names_the_files_that_differ(kv, manager, tmp_path, model, ch
         assert expected in found["engines"]
     else:
         assert found["engines"] is None
+
+
+def test_the_connections_of_one_vllm_count_as_one_engine(manager):
+    for engines in (1, 2):
+        for role in ("scheduler", "worker-0-0", "worker-0-1"):
+            manager.connect(instance=f"vllm-{role}")
+        (member,) = json.loads(run(manager, "status", "--json").stdout)["members"]
+        assert member["engines"] == engines

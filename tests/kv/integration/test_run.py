@@ -1,18 +1,25 @@
 """`orbitkv run` with real managers. engine/test_one_command.py has the real engines."""
 
+import ast
 import json
+import os
 import re
 import shlex
+import signal
+import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 from kvharness import ROOT, manager_binary, wait_for
 from kvhosts import private_network
 from kvmachines import Machine
+from kvpeers import PATIENT, restored
 
 from orbitkv import cli
 from orbitkv.cli._engine_flags import Command
 from orbitkv.cli._manager import Failure
+from orbitkv.cli._supervisor import pause_s
 
 VLLM, SGLANG = "vllm serve m", "python -m sglang.launch_server --model-path m"
 TRANSFER, BACKEND = "--kv-transfer-config", "--hicache-storage-backend-extra-config"
@@ -126,8 +133,14 @@ def line(*flags):
     return [*orbitkv_run, sys.executable, "-c", ENGINE, *VLLM.split()]
 
 
-def stop_command(log):
-    return re.search(r"`(kill \d+)` stops it", log)[1]
+def orbitkv(machine, *words, **options):
+    return machine.run(sys.executable, "-m", "orbitkv", *words, **options)[0]
+
+
+def manager_pid(machine):
+    """None while no manager answers."""
+    program = "from orbitkv.cli import _local; print((m := _local.find()) and m.pid)"
+    return ast.literal_eval(machine.run(sys.executable, "-c", program)[0])
 
 
 @pytest.mark.needs("network", "mounts")
@@ -135,26 +148,151 @@ def test_engines_share_one_manager_that_outlives_them(machine):
     both = [machine.start(*line(), CUDA_VISIBLE_DEVICES="3") for _ in range(2)]
     outputs, logs = zip(*(each.communicate(timeout=120) for each in both), strict=True)
     assert "".join(logs).count("starting a manager") == 1, logs
-    assert stop_command(logs[0]) == stop_command(logs[1])
+    assert all("`orbitkv stop` stops it" in log and "warning" not in log for log in logs), logs
     for output in outputs:
         seen = json.loads(output)
         assert seen["words"] == [*VLLM.split(), *added(VLLM)]
         assert (seen["children"], seen["gpus"]) == ("", "3")
     assert f"adding {shlex.join(added(VLLM))}" in logs[0]
-    pid = stop_command(logs[0]).split()[1]
+    pid = manager_pid(machine)
     assert "CUDA_VISIBLE_DEVICES" not in machine.run("cat", f"/proc/{pid}/environ")[0]
 
     output, log = machine.run(*line("--pool-size=32mb"))
     assert json.loads(output)["found"] == 1
-    assert "a pool of 16.0 MiB" in log and "take effect only when a manager starts" in log
-    machine.run("sh", "-c", stop_command(log))
-    wait_for(lambda: "sock" not in machine.run("ls", "/tmp")[0], "the manager to stop")
+    assert "a pool of 16.0 MiB" in log and "--pool-size is 16mb, not 32mb" in log
+    assert orbitkv(machine, "stop") == "the manager has stopped\n"
+    assert not re.search("sock|control", machine.run("ls", "/tmp")[0])
+    assert orbitkv(machine, "stop") == "no manager is running\n"
     larger = line("--pool-size=32mb", "--addr=127.0.0.1:20055")
     output, log = machine.run(*larger, ORBITKV_POOLSIZE="1gb")
     assert json.loads(output)["found"] == 0
     assert "a pool of 32.0 MiB" in log and re.search("warns: .*ORBITKV_POOLSIZE", log)
     assert "stopping" in machine.run("sh", "-c", "cat /tmp/orbitkv-manager-*.log.1")[0]
     assert "warning" not in machine.run(*larger)[1]
+    log = machine.run(*line(), ORBITKV_POOL_SIZE="32mb", ORBITKV_POOLING="off")[1]
+    assert "settings: --addr is 127.0.0.1:20055, not unset; --pooling is unset, not off\n" in log
+
+
+def test_restarts_back_off_and_are_limited_to_five_in_an_hour():
+    restarts_s, now_s = [], 0
+    for _ in range(11):
+        now_s += pause_s(restarts_s, now_s)
+        restarts_s.append(now_s)
+    assert restarts_s[:6] == [1, 3, 7, 15, 31, 3601]
+    assert all(
+        late - early >= 3600 for early, late in zip(restarts_s, restarts_s[5:], strict=False)
+    )
+    assert pause_s(restarts_s, now_s + 3600) == 1
+
+
+@pytest.mark.needs("network", "mounts")
+def test_a_crashed_manager_is_started_again_but_not_after_stop(machine):
+    def crash():
+        machine.run("sh", "-c", f"kill -9 {manager_pid(machine)}")
+
+    machine.run(*line("--log-level=error"))
+    first = manager_pid(machine)
+    crash()
+    wait_for(lambda: manager_pid(machine) not in (None, first), "the restart")
+    assert "using this host's manager" in machine.run(*line("--log-level=error"))[1]
+    crash()
+    orbitkv(machine, "stop")
+    assert not re.search("sock|control", machine.run("ls", "/tmp")[0])
+    machine.run("sh", "-c", "flock -n /tmp/orbitkv-manager-*.log true")  # Nobody is left.
+
+
+@pytest.mark.needs("network", "mounts")
+def test_a_second_container_on_one_network_has_its_own_manager(kv, machine):
+    other = Machine(kv, "other")
+    other.env = machine.env | {"ORBITKV_POOL_SIZE": "8mb"}
+    machine.run(*line())
+    other.run(*line("--bootstrap-socket=/tmp/named.sock", "--pooling=off"))
+    other.env["ORBITKV_BOOTSTRAP_SOCKET"] = "/tmp/named.sock"
+    status = orbitkv(other, "status")
+    assert "/ 8.0 MiB" in status and "127.0.0.1:9091 is taken" in status
+    assert "/ 16.0 MiB" in orbitkv(machine, "status")
+    orbitkv(machine, "stop")
+    wait_for(lambda: "is taken" not in orbitkv(other, "status"), "the default port")
+    assert "/ 8.0 MiB" in orbitkv(other, "status", "--manager=127.0.0.1:9091")
+
+
+@pytest.mark.needs("network", "mounts")
+def test_an_older_manager_is_named(kv, machine):
+    version = subprocess.check_output([manager_binary(), "--version"]).split()[1]
+    older, old = b"0.0.1".ljust(len(version), b"1"), kv.directory / "old-manager"
+    old.write_bytes(Path(manager_binary()).read_bytes().replace(version + b"\0", older + b"\0"))
+    old.chmod(0o755)
+    kv.callback(old.unlink)
+    machine.run(*line(), ORBITKV_CACHE_MANAGER_BINARY=str(old))
+    warning = f"of release {older.decode()}, but {version.decode()} is installed"
+    assert warning in machine.run(*line())[1]
+    assert f"WARNING version: the manager is {warning}" in orbitkv(machine, "doctor")
+
+
+@pytest.mark.needs("network", "mounts")
+def test_another_users_dead_socket_is_left_alone(machine):
+    program = """import os, socket; from orbitkv.cli import _host_manager
+socket.socket(socket.AF_UNIX).bind(_host_manager.DEFAULT_SOCKET)
+print(_host_manager.choose_socket()); os.geteuid = lambda: 1; print(_host_manager.choose_socket())"""
+    own = f"/tmp/orbitkv-50055-uid{os.geteuid()}.sock"
+    assert machine.run(sys.executable, "-c", program)[0].split() == ["/tmp/orbitkv-50055.sock", own]
+
+
+# It saves, and after SIGTERM once more, which needs its manager.
+SERVER = """
+import signal, sys, orbitkv
+signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM, signal.SIGUSR1})
+blocks = orbitkv.connect(timeout=30).namespace("model", 4)
+print(blocks.save([b"early"], b"data"), flush=True)
+print(signal.sigwait({signal.SIGTERM, signal.SIGUSR1}).name, flush=True)
+signal.sigwait({signal.SIGTERM})
+print(blocks.save([b"late"], b"more"), flush=True)
+sys.exit(7)
+"""
+PASSING_SCRIPT = """
+"$@" & child=$!; trap 'kill -USR1 $child' USR1; trap 'kill $child' TERM
+until wait $child; code=$?; [ $code -lt 128 ]; do :; done; exit $code
+"""
+
+
+@pytest.mark.needs("network", "mounts")
+@pytest.mark.parametrize("init", [[], ["sh", "-c", PASSING_SCRIPT, "sh"]], ids=["none", "script"])
+def test_a_containers_stop_waits_for_the_engine_and_migrates_the_blocks(kv, machine, init):
+    etcd = kv.etcd()
+    peer = kv.member(etcd, "peer", ["peer"], "--catalog-placement=auto", *PATIENT)
+    words = [*line(f"--etcd-endpoints={etcd.endpoint}", *PATIENT)]
+    words[words.index(ENGINE)] = SERVER
+    container = machine.start("setsid", "unshare", "-pf", "--mount-proc", *init, *words)
+    assert container.stdout.readline() == "1\n"
+    peer.wait_metric("orbitkv_membership_members", 2)
+    first = container.pid
+    for _ in ("unshare", "process 1"):
+        first = int(Path(f"/proc/{first}/task/{first}/children").read_text())
+    os.kill(first, signal.SIGUSR1)
+    assert container.stdout.readline() == "SIGUSR1\n"
+    os.kill(first, signal.SIGTERM)
+    output, log = container.communicate(timeout=120)
+    assert (container.returncode, output) == (7, "1\n"), log
+    assert list(etcd.entries("/orbitkv/v1/orbitkv/members/")) == [
+        "/orbitkv/v1/orbitkv/members/peer"
+    ]
+    assert restored(peer.connect().namespace("model", 4), [b"early", b"late"]) == b"datamore"
+
+
+@pytest.mark.needs("network", "mounts")
+def test_the_pool_serves_until_etcds_name_resolves(kv, machine):
+    etcd, hosts = kv.etcd(), kv.directory / "hosts"
+    peer = kv.member(etcd, "peer", ["peer"], "--catalog-placement=auto", *PATIENT)
+    hosts.write_text("127.0.0.1 localhost\n")
+    machine.run("mount", "--bind", hosts, "/etc/hosts")
+    machine.run("sh", "-c", "echo hosts: files >/tmp/nss; mount --bind /tmp/nss /etc/nsswitch.conf")
+    log = machine.run(*line(f"--etcd-endpoints=http://late.test:{etcd.port}"))[1]
+    assert "pool serves, but it is not ready: etcd's name does not resolve" in log
+    assert "does not resolve" in orbitkv(machine, "status", status=1)
+    hosts.write_text("127.0.0.1 localhost late.test\n")
+    blocks = peer.connect().namespace("model", 4)
+    wait_for(lambda: blocks.lookup([b"key"]), "the block to appear in the catalog")
+    assert restored(blocks, [b"key"]) == b"data"
 
 
 @pytest.mark.long
@@ -164,14 +302,18 @@ def test_a_manager_that_is_refused_or_stopping_does_not_count(kv, machine):
     peer = kv.member(etcd, "taken", ["taken"], "--catalog-placement=auto")
     joining = [f"--etcd-endpoints={etcd.endpoint}", "--drain-timeout-secs=8"]
     log = machine.run(*line(*joining, "--node-id=taken"))[1]
-    assert re.search("did not start: .*already has a live registration", log), log
-    first = stop_command(machine.run(*line(*joining))[1])
+    assert re.search("not ready: .*already has a live registration", log), log
+    orbitkv(machine, "stop")
+    log = machine.run(*line(*joining, "--catalog-nodes=other"))[1]
+    assert re.search("did not start: .*placement differs", log), log
+    machine.run(*line(*joining))
+    first = manager_pid(machine)
     peer.wait_metric("orbitkv_membership_members", 2)
     peer.pause()  # The migration then takes its whole time.
-    machine.run("sh", "-c", first)
+    machine.run("sh", "-c", f"kill {first}")
     log = machine.run(*line(*joining))[1]
     peer.resume()
-    assert "starting a manager" in log and stop_command(log) != first
+    assert "starting a manager" in log and manager_pid(machine) not in (None, first)
 
 
 SERVICE = """mkdir -p /run/systemd/system /run/etc/systemd/system; mount --bind /run/etc /etc

@@ -20,7 +20,7 @@
 #define KEY            "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff"
 #define CLAIM_REVISION 10
 
-enum sent { NOTHING, READ, GRANT, CLAIM, PAGE, WATCH, RENEW, REVOKE, GOODBYE };
+enum sent { NOTHING, READ, GRANT, CLAIM, PAGE, WATCH, RENEW, REVOKE, GOODBYE, ANNOUNCE };
 enum action { END, WAKE, ANSWER, EVENTS, STOP };
 
 /* A step, and what must hold after it. */
@@ -40,7 +40,7 @@ struct row {
 
 struct script {
     const char *name;
-    enum { FRESH, JOINED } start;
+    enum { FRESH, JOINED, AWAITS_NODE_ID } start;
     struct row rows[14];
 };
 
@@ -139,6 +139,10 @@ static enum sent observe_request(void) {
             assert_int_equal(r->puts[0].lease, granted_lease);
             return GOODBYE;
         }
+        if (oc_span_starts_with(r->puts[0].key, OC_SPAN_LIT(PREFIX "pending/"))) {
+            assert_int_equal(r->puts[0].lease, granted_lease);
+            return r->guard_count == 1 ? ANNOUNCE : GOODBYE;
+        }
         record_claim(r);
         return CLAIM;
     default:
@@ -231,25 +235,39 @@ static struct script scripts[] = {
      FRESH,
      {ROW(WAKE, READ), ROW(ANSWER, NOTHING, .keys = "fop", .failed = true,
                            .notice = "'a' already has a live registration (at 10.0.0.2:1)")}},
-    {"a crashed predecessor is waited for",
+    {"a crashed predecessor is waited for, and each new record of drops is confirmed",
      FRESH,
      {ROW(WAKE, READ),
-      ROW(ANSWER, NOTHING, .keys = "efdp", .changed = true, .notice = "previous process"),
-      ROW(WAKE, READ, .at_ms = 200),
+      ROW(ANSWER, GRANT, .keys = "efdp", .changed = true, .notice = "previous process"),
+      ROW(ANSWER, ANNOUNCE), ROW(ANSWER, NOTHING, .changed = true), ROW(WAKE, READ, .at_ms = 200),
       ROW(ANSWER, NOTHING, .keys = "efdp", .problem = "previous process"),
-      ROW(WAKE, READ, .at_ms = 400), ROW(ANSWER, NOTHING, .keys = "efdpi", .changed = true),
-      ROW(WAKE, READ), ROW(ANSWER, GRANT, .keys = "efpi", .changed = true), ROW(ANSWER, CLAIM),
+      ROW(WAKE, READ, .at_ms = 400), ROW(ANSWER, ANNOUNCE, .keys = "efdpi", .changed = true),
+      ROW(ANSWER, NOTHING, .changed = true), ROW(WAKE, READ),
+      ROW(ANSWER, CLAIM, .keys = "efpi", .changed = true),
       ROW(ANSWER, PAGE, .changed = true, .epoch = 8)}},
+    {"an announcement that a drop has overtaken is repeated",
+     FRESH,
+     {ROW(WAKE, READ), ROW(ANSWER, GRANT, .keys = "efdp", .changed = true), ROW(ANSWER, ANNOUNCE),
+      ROW(ANSWER, NOTHING, .refused = true), ROW(WAKE, READ),
+      ROW(ANSWER, ANNOUNCE, .keys = "efdp")}},
     {"a holder at our address that outlives its lease is a duplicate",
      FRESH,
-     {ROW(WAKE, READ), ROW(ANSWER, NOTHING, .keys = "fdp", .changed = true), ROW(WAKE, READ),
-      ROW(ANSWER, NOTHING, .keys = "fdp", .at_ms = 63100), ROW(WAKE, READ),
-      ROW(ANSWER, NOTHING, .keys = "fdp", .changed = true, .failed = true,
-          .notice = "live registration")}},
+     {ROW(WAKE, READ), ROW(ANSWER, GRANT, .keys = "fdp", .changed = true),
+      ROW(ANSWER, NOTHING, .code = OC_E_EXHAUSTED, .changed = true, .at_ms = 63100),
+      ROW(WAKE, READ),
+      ROW(ANSWER, NOTHING, .keys = "fdp", .failed = true, .notice = "live registration")}},
+    {"a holder elsewhere is waited for on request, and a stop says goodbye",
+     AWAITS_NODE_ID,
+     {ROW(WAKE, READ),
+      ROW(ANSWER, GRANT, .keys = "efop", .changed = true,
+          .problem = "registration (at 10.0.0.2:1)"),
+      ROW(ANSWER, ANNOUNCE), ROW(ANSWER, NOTHING, .changed = true),
+      ROW(STOP, GOODBYE, .changed = true), ROW(ANSWER, REVOKE),
+      ROW(ANSWER, NOTHING, .stopped = true)}},
     {"a predecessor of another peer version is waited for",
      FRESH,
      {ROW(WAKE, READ),
-      ROW(ANSWER, NOTHING, .keys = "efDp", .changed = true, .problem = "previous process")}},
+      ROW(ANSWER, GRANT, .keys = "efDp", .changed = true, .problem = "previous process")}},
     {"a drop in the Watch is a change",
      JOINED,
      {ROW(EVENTS, NOTHING, .keys = "i", .admits = true, .changed = true),
@@ -406,6 +424,7 @@ static int tear_down(void **state) {
 static void test_script(void **state) {
     const struct script *script = *state;
 
+    machine.cfg.awaits_node_id = script->start == AWAITS_NODE_ID;
     if (script->start == JOINED) {
         run(join);
     }

@@ -263,9 +263,13 @@ void oc_kv_entry_mark_recovered(struct oc_kv_entry *e) {
     oc_kv_entry_touch(e->ns->store, e);
 }
 
+void oc_kv_entry_announce(struct oc_kv_entry *e) {
+    e->sequence = oc_kv_store_emit(e->ns->store, e->ns, oc_kv_entry_hash(e), true);
+}
+
 void oc_kv_store_announce_entries(struct oc_kv_store *s) {
     for (struct oc_kv_entry *e = NULL; (e = oc_kv_entry_after(s, e)) != NULL;) {
-        e->sequence = oc_kv_store_emit(s, e->ns, oc_kv_entry_hash(e), true);
+        oc_kv_entry_announce(e);
     }
     s->gc.due = OC_KV_NO_GC;
     oc_kv_gc_request(s, s->ssd.tree.holes > 0 ? OC_KV_MAY_BE_LOST : OC_KV_MAY_CYCLE);

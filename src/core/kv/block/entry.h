@@ -74,6 +74,8 @@ void oc_kv_entry_back(struct oc_kv_entry *e, struct oc_kv_block *b);
 bool oc_kv_block_keeps_age(const struct oc_kv_block *b);
 /* A placed entry was found in a file. Its parent may follow, or be on another host. */
 void oc_kv_entry_mark_recovered(struct oc_kv_entry *e);
+/* Emits the record of one that was found after the start. */
+void oc_kv_entry_announce(struct oc_kv_entry *e);
 /* Ends the recovery with a record for each entry. */
 void oc_kv_store_announce_entries(struct oc_kv_store *s);
 

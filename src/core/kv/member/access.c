@@ -1,6 +1,16 @@
 /* What the owner of the membership machine asks of it between two steps. */
 #include "core/kv/member/machine.h"
 
+#include "base/check.h"
+
+void oc_kv_membership_set_endpoint(struct oc_kv_membership *m, const char *endpoint) {
+    OC_CHECK(m->self.endpoint[0] == '\0' && oc_kv_endpoint_valid(endpoint));
+    memcpy(m->self.endpoint, endpoint, strlen(endpoint) + 1);
+    if (m->phase == OC_KV_PHASE_READ) {
+        m->problem = "not registered in etcd yet";
+    }
+}
+
 void oc_kv_membership_set_drained(struct oc_kv_membership *m, bool drained) {
     m->drain.wanted = drained;
     m->drain.retry = (struct oc_kv_retry){0};
@@ -21,10 +31,6 @@ int oc_kv_membership_propose(struct oc_kv_membership *m,
 
 bool oc_kv_membership_follows_drops(const struct oc_kv_membership *m) {
     return m->phase == OC_KV_PHASE_WATCH || m->predecessor.is_registered;
-}
-
-bool oc_kv_membership_has_only_read_drops(const struct oc_kv_membership *m) {
-    return m->claim == OC_KV_CLAIM_RETRIED;
 }
 
 struct oc_kv_drop_write *oc_kv_membership_write_drops(struct oc_kv_membership *m) {

@@ -4,6 +4,8 @@
 #include <stdlib.h>
 
 #include "base/check.h"
+#include "base/hash.h"
+#include "core/kv/member/record.h"
 
 /* All members depart at once when etcd loses its data. */
 #define ENTRIES_MAX OC_KV_MEMBERS_MAX
@@ -13,18 +15,39 @@ void oc_kv_departed_done(struct oc_kv_departed *d) {
     *d = (struct oc_kv_departed){0};
 }
 
-/* A manager of 0.8.0 says no goodbye, so its node's next registration stands in for one. */
+static bool is_pending(const struct oc_kv_member *member) {
+    return (member->features & OC_KV_FEATURE_PENDING) != 0;
+}
+
+/* A manager of 0.8.0 says no goodbye, so its node's next registration stands in for one. A pending
+ * manager may have the address of the member that it waits for, whose epoch is lower. */
 static bool is_replaced_by(const struct oc_kv_member *old, const struct oc_kv_member *member) {
+    if (is_pending(old)) {
+        return strcmp(old->endpoint, member->endpoint) == 0 && member->epoch >= old->epoch;
+    }
     return strcmp(old->endpoint, member->endpoint) == 0 ||
            ((old->features & OC_KV_FEATURE_SPLIT_DROPS) == 0 &&
             strcmp(old->node_id, member->node_id) == 0);
 }
 
-/* `d->count` if there is none. */
-static size_t position(const struct oc_kv_departed *d, const char *endpoint) {
+static bool is_replaced(const struct oc_kv_member *old, const struct oc_kv_member_view *view) {
+    struct oc_span node_id;
+    void *value;
+
+    for (size_t at = 0; oc_map_next(&view->by_node, &at, &node_id, &value);) {
+        if (is_replaced_by(old, value)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Of the entry of its kind at its address, or `d->count`. */
+static size_t position(const struct oc_kv_departed *d, const struct oc_kv_member *member) {
     size_t at = 0;
 
-    while (at < d->count && strcmp(d->items[at].member.endpoint, endpoint) != 0) {
+    while (at < d->count && (strcmp(d->items[at].member.endpoint, member->endpoint) != 0 ||
+                             is_pending(&d->items[at].member) != is_pending(member))) {
         at++;
     }
     return at;
@@ -80,7 +103,7 @@ void oc_kv_departed_note_registered(struct oc_kv_departed *d, const struct oc_kv
 void oc_kv_departed_note_left(struct oc_kv_departed *d, const struct oc_kv_member *member,
                               uint64_t now_ns) {
     d->last_ns = now_ns;
-    remove_at(d, position(d, member->endpoint));
+    remove_at(d, position(d, member));
     if (!member->said_goodbye) {
         append(d, member);
     }
@@ -105,18 +128,42 @@ void oc_kv_departed_note_view(struct oc_kv_departed *d, const struct oc_kv_membe
 
 void oc_kv_departed_note_report(struct oc_kv_departed *d, const struct oc_kv_member_view *view,
                                 const struct oc_kv_member *member) {
-    struct oc_span node_id;
-    void *value;
-
-    if (position(d, member->endpoint) < d->count) {
-        return;
+    if (position(d, member) == d->count && !is_replaced(member, view)) {
+        append(d, member);
     }
-    for (size_t at = 0; oc_map_next(&view->by_node, &at, &node_id, &value);) {
-        if (is_replaced_by(member, value)) {
-            return;
+}
+
+void oc_kv_departed_note_pending(struct oc_kv_departed *d, const struct oc_kv_member_view *view,
+                                 const struct oc_etcd_kv *kv) {
+    uint64_t key_hash = oc_hash_key(kv->key);
+    struct oc_kv_member member;
+
+    for (size_t at = 0; at < d->count; at++) {
+        if (d->items[at].key_hash == key_hash) {
+            d->items[at].key_revision = 0;
         }
     }
-    append(d, member);
+    if (kv->deleted || oc_kv_member_decode(kv->value, &member) != 0) {
+        return;
+    }
+    bool is_goodbye = !is_pending(&member);
+    member.features |= OC_KV_FEATURE_PENDING;
+    remove_at(d, position(d, &member));
+    if (is_goodbye || is_replaced(&member, view)) {
+        return;
+    }
+    append(d, &member);
+    size_t at = position(d, &member);
+    if (at < d->count) {
+        d->items[at].key_hash = key_hash;
+        d->items[at].key_revision = kv->mod_revision;
+    }
+}
+
+void oc_kv_departed_forget_keys(struct oc_kv_departed *d) {
+    for (size_t at = 0; at < d->count; at++) {
+        d->items[at].key_revision = 0;
+    }
 }
 
 struct oc_kv_departed_member *oc_kv_departed_find(const struct oc_kv_departed *d,

@@ -1,10 +1,14 @@
 /* The managers that have left etcd without a goodbye. One may have crashed, or may only have lost
  * etcd and still serve its engines, so a drop asks them too. An address has at most one entry, and
- * none while a member is registered there. */
+ * none while a member is registered there.
+ *
+ * The managers that wait for their node id are listed too, beside those entries. While one has its
+ * key under pending/, it confirms drops by writing that key again. */
 #ifndef OC_CORE_KV_MEMBER_DEPARTED_H
 #define OC_CORE_KV_MEMBER_DEPARTED_H
 
 #include "base/clock.h"
+#include "core/kv/member/etcd_ops.h"
 #include "core/kv/member/view.h"
 
 /* A dead host never answers, so drops name a silent one only for this long. */
@@ -22,6 +26,9 @@ struct oc_kv_departed_member {
     struct oc_kv_member member;
     enum oc_kv_departed_state state;
     uint64_t silent_since_ns;
+    /* Its key under pending/: a hash of the name, and the revision. 0 if it has none. */
+    uint64_t key_hash;
+    int64_t key_revision;
 };
 
 /* Zeroed, it is empty. The oldest entry comes first. */
@@ -41,6 +48,12 @@ void oc_kv_departed_note_view(struct oc_kv_departed *d, const struct oc_kv_membe
 /* Another manager has seen it leave, perhaps before this one started. */
 void oc_kv_departed_note_report(struct oc_kv_departed *d, const struct oc_kv_member_view *view,
                                 const struct oc_kv_member *member);
+
+/* A key under pending/ was written or deleted. */
+void oc_kv_departed_note_pending(struct oc_kv_departed *d, const struct oc_kv_member_view *view,
+                                 const struct oc_etcd_kv *kv);
+/* Before those keys are read again. */
+void oc_kv_departed_forget_keys(struct oc_kv_departed *d);
 
 /* Or NULL. It is valid until the next change. */
 struct oc_kv_departed_member *oc_kv_departed_find(const struct oc_kv_departed *d,

@@ -2,6 +2,8 @@
  * due. Handlers only change the state, so every retry takes the same path as the first attempt. */
 #include "core/kv/member/machine.h"
 
+#include <stdio.h>
+
 #include "base/minmax.h"
 #include "base/check.h"
 #include "base/clock.h"
@@ -33,9 +35,6 @@ static const char *const fence_texts[OC_KV_FENCE_COUNT] = {
     [OC_KV_FENCE_CONFIGURATION] =
         "fenced: the placement or format in etcd was changed or deleted; trying to register again",
 };
-
-static const char predecessor_text[] =
-    "waiting for the previous process's etcd lease to expire; only local caching works until then";
 
 static struct oc_span key_of(const struct oc_kv_membership *m, enum oc_kv_membership_key key) {
     return oc_span_str(m->keys[key]);
@@ -90,6 +89,7 @@ static void abandon(const struct step *s, enum oc_kv_membership_phase next, cons
     m->candidate.epoch = 0;
     m->proposal.len = 0;
     m->predecessor.is_registered = false;
+    m->pending.is_written = false;
     m->phase = next;
     m->problem = problem;
     back_off(s, &m->work);
@@ -238,7 +238,6 @@ static void become_member(const struct step *s, int64_t revision) {
 
     m->self = m->candidate;
     m->claim_revision = revision;
-    m->claim = OC_KV_CLAIM_UNHINDERED;
     m->phase = OC_KV_PHASE_SNAPSHOT;
     m->problem = "reading the members from etcd";
     m->stats.registrations++;
@@ -251,29 +250,74 @@ static bool is_our_record(const struct oc_kv_membership *m, const struct oc_etcd
            oc_span_equal(kv->value, oc_kv_value_span(&m->values[OC_KV_KEY_MEMBER]));
 }
 
-/* We listen at the holder's address, so it has died, unless another network has that address too.
- * Its key is left to expire. False if the holder is elsewhere or has outlived its lease. */
+/* A CLAIM whose reply was lost can still take effect, so its retry writes the same bytes. */
+static void prepare_claim(struct oc_kv_membership *m, uint64_t epoch) {
+    if (m->candidate.epoch == epoch) {
+        return;
+    }
+    m->candidate = m->self;
+    m->candidate.epoch = epoch;
+    oc_store64(m->candidate.incarnation.bytes, oc_rng_next(&m->cfg.rng) | 1);
+    oc_store64(m->candidate.incarnation.bytes + 8, oc_rng_next(&m->cfg.rng));
+    oc_kv_member_encode(&m->candidate, &m->values[OC_KV_KEY_MEMBER]);
+    oc_kv_epoch_encode(epoch, &m->values[OC_KV_KEY_EPOCH]);
+}
+
+static void poll_predecessor(const struct step *s) {
+    s->m->phase = OC_KV_PHASE_READ;
+    s->m->work = (struct oc_kv_retry){.due_ns = s->now_ns + POLL_NS};
+}
+
+static void describe_predecessor(const struct step *s, const struct oc_kv_member *holder) {
+    struct oc_kv_membership *m = s->m;
+    char *text = m->predecessor.problem;
+
+    if (strcmp(holder->endpoint, m->self.endpoint) == 0) {
+        m->problem = "waiting for the previous process's etcd lease to expire; only local caching "
+                     "works until then";
+    } else {
+        (void)snprintf(text, sizeof m->predecessor.problem, /* it may lose its end */
+                       "node id '%s' already has a live registration (at %s); only local caching "
+                       "works until that ends. If that manager still runs, give each its own "
+                       "--node-id",
+                       m->self.node_id, holder->endpoint);
+        m->problem = text;
+    }
+    oc_error_set(&s->fx->notice, OC_E_EXISTS, "%s", m->problem);
+}
+
+/* If we listen at the holder's address, it has died, unless another network has that address too.
+ * Its key is left to expire. False if we do not wait for this holder, or not any longer. */
 static bool await_predecessor(const struct step *s, const struct oc_etcd_kv *kv) {
     struct oc_kv_membership *m = s->m;
+    bool is_first = m->predecessor.until_ns == 0;
     struct oc_kv_member holder;
 
-    /* With a lease we have seen the key absent, so the holder has registered since. */
-    if (m->self.epoch != 0 || m->lease != 0 || kv->lease == 0 ||
-        oc_kv_member_decode(kv->value, &holder) == OC_E_INVALID ||
-        strcmp(holder.endpoint, m->self.endpoint) != 0) {
+    if (m->self.epoch != 0 || kv->lease == 0 ||
+        oc_kv_member_decode(kv->value, &holder) == OC_E_INVALID) {
         return false;
     }
-    if (m->predecessor.until_ns == 0) {
+    /* With a lease but no wait we have seen the key absent, so the holder has registered since. */
+    bool has_died = strcmp(holder.endpoint, m->self.endpoint) == 0 &&
+                    (is_first ? m->lease == 0 : m->request.sent_ns <= m->predecessor.until_ns);
+    if (!has_died && !m->cfg.awaits_node_id) {
+        return false;
+    }
+    if (is_first) {
         /* A new etcd leader starts every lease again. */
         m->predecessor.until_ns = s->now_ns + 2 * OC_NS_PER_S * m->cfg.ttl_s + TIMEOUT_NS;
         m->predecessor.expiry_ns = s->now_ns + OC_NS_PER_S * m->cfg.ttl_s;
-        oc_error_set(&s->fx->notice, OC_E_EXISTS, "%s", predecessor_text);
-    } else if (m->request.sent_ns > m->predecessor.until_ns) {
-        return false;
     }
-    abandon(s, OC_KV_PHASE_READ, predecessor_text);
+    describe_predecessor(s, &holder);
     m->predecessor.is_registered = true;
-    m->work = (struct oc_kv_retry){.due_ns = s->now_ns + POLL_NS};
+    prepare_claim(m, oc_min(holder.epoch, OC_KV_EPOCH_MAX - 1) + 1);
+    if (m->lease == 0) {
+        m->phase = OC_KV_PHASE_GRANT;
+    } else if (!m->pending.is_written || m->pending.revision != m->drops.revision) {
+        m->phase = OC_KV_PHASE_ANNOUNCE;
+    } else {
+        poll_predecessor(s);
+    }
     return true;
 }
 
@@ -313,19 +357,6 @@ static bool check_configuration(const struct step *s, const struct oc_etcd_kv *f
     return true;
 }
 
-/* A CLAIM whose reply was lost can still take effect, so its retry writes the same bytes. */
-static void prepare_claim(struct oc_kv_membership *m, uint64_t epoch) {
-    if (m->candidate.epoch == epoch) {
-        return;
-    }
-    m->candidate = m->self;
-    m->candidate.epoch = epoch;
-    oc_store64(m->candidate.incarnation.bytes, oc_rng_next(&m->cfg.rng) | 1);
-    oc_store64(m->candidate.incarnation.bytes + 8, oc_rng_next(&m->cfg.rng));
-    oc_kv_member_encode(&m->candidate, &m->values[OC_KV_KEY_MEMBER]);
-    oc_kv_epoch_encode(epoch, &m->values[OC_KV_KEY_EPOCH]);
-}
-
 static void on_read(const struct step *s, const struct oc_etcd_reply *reply) {
     struct oc_kv_membership *m = s->m;
     struct oc_etcd_kv found[OC_KV_KEY_COUNT + 1] = {0};
@@ -339,10 +370,6 @@ static void on_read(const struct step *s, const struct oc_etcd_reply *reply) {
     if (!read_drops(s, reply)) {
         back_off(s, &m->work);
         return;
-    }
-    if (m->claim == OC_KV_CLAIM_FAILED && m->self.epoch == 0 && m->drops.head.len > 0) {
-        m->claim = OC_KV_CLAIM_RETRIED;
-        s->fx->changed = true;
     }
     for (size_t key = 0; key < OC_KV_KEY_COUNT; key++) {
         m->revisions[key] = found[key].mod_revision;
@@ -380,16 +407,20 @@ static void lease_acknowledged(struct oc_kv_membership *m, int64_t ttl_s) {
 static void on_registration_reply(const struct step *s, const struct oc_etcd_reply *reply) {
     struct oc_kv_membership *m = s->m;
 
-    m->predecessor.is_registered = false;
-    if (m->claim == OC_KV_CLAIM_RETRIED || (reply->code != 0 && m->phase != OC_KV_PHASE_READ)) {
-        m->claim = OC_KV_CLAIM_FAILED;
+    if (reply->code != 0 || m->phase == OC_KV_PHASE_READ) {
+        m->predecessor.is_registered = false;
     }
     if (reply->code == 0 && m->phase == OC_KV_PHASE_READ) {
         on_read(s, reply);
     } else if (reply->code == 0 && m->phase == OC_KV_PHASE_GRANT && reply->ttl_s > 0) {
         m->lease = m->request.lease;
         lease_acknowledged(m, reply->ttl_s);
-        m->phase = OC_KV_PHASE_CLAIM;
+        m->phase = m->predecessor.is_registered ? OC_KV_PHASE_ANNOUNCE : OC_KV_PHASE_CLAIM;
+    } else if (reply->code == 0 && m->phase == OC_KV_PHASE_ANNOUNCE && reply->succeeded) {
+        m->pending.is_written = m->pending.was_written = true;
+        m->pending.revision = m->pending.sent_revision;
+        s->fx->changed = true;
+        poll_predecessor(s);
     } else if (reply->code == 0 && m->phase == OC_KV_PHASE_CLAIM && reply->succeeded) {
         become_member(s, reply->revision);
     } else {
@@ -507,6 +538,14 @@ static void apply_flags(const struct oc_kv_membership *m, struct oc_kv_member_vi
     }
 }
 
+/* Applies a key under pending/ and ignores any other. It sorts after the members. */
+static void apply_pending(const struct step *s, const struct oc_kv_member_view *view,
+                          const struct oc_etcd_kv *kv) {
+    if (oc_span_starts_with(kv->key, oc_span_str(s->m->pending.prefix))) {
+        oc_kv_departed_note_pending(&s->m->departed, view, kv);
+    }
+}
+
 /* Comes before the members of the same reply, so that a fence names this cause. */
 static bool check_configuration_keys(const struct step *s, const struct oc_etcd_reply *reply) {
     for (size_t i = 0; i < reply->kv_count; i++) {
@@ -546,6 +585,7 @@ static bool apply_keys(const struct step *s, struct oc_kv_member_view *view,
         }
         m->keys_seen |= oc_kv_drop_keys_is_head(&m->drops, kv->key) ? DROPS_SEEN : 1u << key;
         apply_flags(m, view, kv);
+        apply_pending(s, view, kv);
         if (!apply_member(s, view, kv)) {
             return false;
         }
@@ -598,6 +638,7 @@ static void on_page(const struct step *s, const struct oc_etcd_reply *reply) {
     }
     if (m->revision == 0) {
         m->revision = reply->revision;
+        oc_kv_departed_forget_keys(&m->departed);
         oc_kv_drop_keys_forget_parts(&m->drops);
     }
     if (apply_keys(s, &m->staged, reply) && !reply->more) {
@@ -666,7 +707,7 @@ static void on_event(const struct step *s, enum oc_kv_membership_event event,
 
     if (event == OC_KV_MEMBERSHIP_STOP) {
         OC_CHECK(m->phase < OC_KV_PHASE_STOPPING);
-        m->goodbye.is_due = is_registered(m);
+        m->goodbye.is_due = is_registered(m) || (m->self.epoch == 0 && m->pending.is_written);
         abandon(s, OC_KV_PHASE_STOPPING, "shutting down");
         m->work = (struct oc_kv_retry){0};
         m->deadline_ns = s->now_ns + TIMEOUT_NS;

@@ -16,12 +16,14 @@
 #define OC_KV_TTL_MAX_S 3600u
 
 struct oc_kv_membership_config {
-    const char *cluster_name, *node_id, *endpoint;
+    const char *cluster_name, *node_id;
+    const char *endpoint; /* empty: nothing is sent before oc_kv_membership_set_endpoint */
     char key[OC_KV_KEY_DIGITS + 1];
     const char *const *catalog_nodes; /* distinct */
     size_t catalog_node_count;
     unsigned catalog_replicas; /* 0 is 1, or 2 with an automatic placement */
     bool automatic_placement;  /* etcd's is accepted, and catalog_nodes may be empty */
+    bool awaits_node_id;       /* for any holder and any time, instead of failing */
     unsigned ttl_s;
     uint16_t http_port;
     struct oc_rng rng; /* for incarnations, lease ids and jitter */
@@ -32,6 +34,7 @@ struct oc_kv_membership_config {
 enum oc_kv_membership_phase {
     OC_KV_PHASE_READ,       /* the format, the placement, our epoch and our member key */
     OC_KV_PHASE_GRANT,      /* a lease */
+    OC_KV_PHASE_ANNOUNCE,   /* our key under pending/, while our node id is taken */
     OC_KV_PHASE_CLAIM,      /* our member key, if nothing has changed since READ */
     OC_KV_PHASE_SNAPSHOT,   /* registered; the next page of members */
     OC_KV_PHASE_OPEN_WATCH, /* the view is complete; etcd has not confirmed the Watch */
@@ -122,7 +125,16 @@ struct oc_kv_membership {
         uint64_t expiry_ns; /* by when its lease should have expired */
         bool is_registered; /* the last READ found its key */
         bool skips_parts; /* of the drops: the next READ only looks whether the head has changed */
-    } predecessor;        /* a dead process that had our node id and address */
+        char problem[384];
+    } predecessor; /* the process whose registration has our node id */
+    /* Meanwhile, drops learn of us from a key under pending/. Each write of it is guarded by the
+     * record of drops that we have read, and so confirms those. */
+    struct {
+        char prefix[OC_KV_NODE_ID_MAX + 32], key[OC_KV_NODE_ID_MAX + 64];
+        struct oc_kv_value value;
+        bool is_written, was_written;    /* on the present lease, and ever */
+        int64_t revision, sent_revision; /* of the drops: in the last write, and in the open one */
+    } pending;
 
     struct {
         bool open;
@@ -135,11 +147,6 @@ struct oc_kv_membership {
         uint64_t due_ns;
         unsigned failures;
     } work, keep_alive, listed_retry, write_retry; /* the last: of placements and drops */
-    enum {
-        OC_KV_CLAIM_UNHINDERED,
-        OC_KV_CLAIM_FAILED,  /* etcd has not granted the lease or taken the claim */
-        OC_KV_CLAIM_RETRIED, /* and the last reply was that of a further READ */
-    } claim;
     uint64_t deadline_ns; /* of OPEN_WATCH once it is sent, and of STOPPING; otherwise 0 */
 
     struct oc_kv_value proposal; /* a placement to write; empty: none */
@@ -181,14 +188,14 @@ void oc_kv_membership_step(struct oc_kv_membership *m, enum oc_kv_membership_eve
 int oc_kv_membership_propose(struct oc_kv_membership *m,
                              const struct oc_kv_placement_record *record, struct oc_error *err);
 
+/* Once, if the configuration had none. It must be valid. */
+void oc_kv_membership_set_endpoint(struct oc_kv_membership *m, const char *endpoint);
+
 /* Makes the next steps publish `drained` of our member, also after a new registration. */
 void oc_kv_membership_set_drained(struct oc_kv_membership *m, bool drained);
 
 /* Whether `drops` is up to date: we admit, or we poll while a predecessor's key remains. */
 bool oc_kv_membership_follows_drops(const struct oc_kv_membership *m);
-/* Whether `drops` is what etcd has just answered, although it does not let us register. Otherwise
- * the snapshot follows at once, and no drop is confirmed without us in between. */
-bool oc_kv_membership_has_only_read_drops(const struct oc_kv_membership *m);
 /* NULL while a write of the drops is in progress. Otherwise the caller may fill in this one. The
  * next step then tries it once, and it takes effect if etcd still has `drops`. */
 struct oc_kv_drop_write *oc_kv_membership_write_drops(struct oc_kv_membership *m);

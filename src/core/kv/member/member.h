@@ -17,6 +17,8 @@
 /* Only in a registration: it reads a split record of drops (core/kv/drops/record.h), and says
  * goodbye. */
 #define OC_KV_FEATURE_SPLIT_DROPS UINT64_C(1)
+/* Only under pending/: it serves engines while another registration has its node id. */
+#define OC_KV_FEATURE_PENDING UINT64_C(2)
 
 struct oc_kv_member {
     char node_id[OC_KV_NODE_ID_MAX + 1];

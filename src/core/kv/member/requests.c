@@ -1,6 +1,9 @@
 /* The keys, guards and ranges of each request, and which one is due. */
 #include "core/kv/member/requests.h"
 
+#include <inttypes.h>
+#include <stdio.h>
+
 #include "base/check.h"
 #include "base/clock.h"
 #include "base/minmax.h"
@@ -83,7 +86,34 @@ static void build_drain(const struct oc_kv_membership *m, struct oc_etcd_request
                                                   .lease = m->lease};
 }
 
-static void build_goodbye(const struct oc_kv_membership *m, struct oc_etcd_request *r) {
+/* A record without OC_KV_FEATURE_PENDING is a goodbye. */
+static void put_pending(struct oc_kv_membership *m, int64_t lease, uint64_t features,
+                        struct oc_etcd_request *r) {
+    struct oc_kv_member record = m->candidate;
+
+    record.features |= features;
+    record.epoch = oc_max(record.epoch, 1);
+    oc_kv_member_encode(&record, &m->pending.value);
+    (void)snprintf(m->pending.key, sizeof m->pending.key, "%s%" PRIx64, m->pending.prefix,
+                   (uint64_t)lease); /* it fits */
+    r->method = OC_ETCD_TXN;
+    r->puts[r->put_count++] = (struct oc_etcd_kv){.key = oc_span_str(m->pending.key),
+                                                  .value = oc_kv_value_span(&m->pending.value),
+                                                  .lease = lease};
+}
+
+static void build_pending(struct oc_kv_membership *m, struct oc_etcd_request *r) {
+    put_pending(m, m->lease, OC_KV_FEATURE_PENDING, r);
+    m->pending.sent_revision = m->drops.revision;
+    r->guards[r->guard_count++] =
+        (struct oc_etcd_kv){.key = oc_span_str(m->drops.key), .mod_revision = m->drops.revision};
+}
+
+static void build_goodbye(struct oc_kv_membership *m, struct oc_etcd_request *r) {
+    if (m->self.epoch == 0) {
+        put_pending(m, m->old_lease, 0, r);
+        return;
+    }
     r->method = OC_ETCD_TXN;
     r->puts[r->put_count++] = (struct oc_etcd_kv){
         .key = oc_span_str(m->goodbye.key), .value = OC_SPAN_LIT("1"), .lease = m->old_lease};
@@ -133,6 +163,9 @@ static uint64_t keep_alive_due_ns(const struct oc_kv_membership *m) {
 static uint64_t work_due_ns(const struct oc_kv_membership *m) {
     bool has_work = m->old_lease != 0 || (m->phase < OC_KV_PHASE_WATCH && m->deadline_ns == 0);
 
+    if (m->self.endpoint[0] == '\0') {
+        return NEVER;
+    }
     return has_work && !m->request.open ? m->work.due_ns : NEVER;
 }
 
@@ -169,6 +202,8 @@ void oc_kv_membership_send_next(struct oc_kv_membership *m, uint64_t now_ns,
     } else if (m->old_lease != 0) {
         r->method = OC_ETCD_REVOKE;
         r->lease = m->old_lease;
+    } else if (m->phase == OC_KV_PHASE_ANNOUNCE) {
+        build_pending(m, r);
     } else {
         build_phase(m, r);
     }

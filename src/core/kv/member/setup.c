@@ -28,7 +28,7 @@ static int check_config(const struct oc_kv_membership_config *cfg, struct oc_err
             return OC_E_INVALID;
         }
     }
-    if (!oc_kv_endpoint_valid(cfg->endpoint)) {
+    if (cfg->endpoint[0] != '\0' && !oc_kv_endpoint_valid(cfg->endpoint)) {
         return oc_error_set(err, OC_E_INVALID,
                             "cannot register the address '%s': peers need a specific IP and port",
                             excerpt(oc_span_str(cfg->endpoint)).text);
@@ -73,6 +73,10 @@ int oc_kv_membership_init(struct oc_kv_membership *m, const struct oc_kv_members
         return OC_E_INVALID;
     }
     *m = (struct oc_kv_membership){.cfg = *cfg, .problem = "not registered in etcd yet"};
+    if (cfg->endpoint[0] == '\0') {
+        m->problem = "etcd's name does not resolve, or there is no route to it (check "
+                     "--etcd-endpoints); only local caching works until then";
+    }
     memcpy(m->self.node_id, cfg->node_id, strlen(cfg->node_id) + 1);
     memcpy(m->self.endpoint, cfg->endpoint, strlen(cfg->endpoint) + 1);
     m->self.features = OC_KV_PEER_FEATURES | OC_KV_FEATURE_SPLIT_DROPS;
@@ -89,6 +93,8 @@ int oc_kv_membership_init(struct oc_kv_membership *m, const struct oc_kv_members
                    cfg->cluster_name, cfg->node_id); /* both are labels, so it fits */
     (void)snprintf(m->goodbye.key, sizeof m->goodbye.key, "/orbitkv/v1/%s/parting/%s",
                    cfg->cluster_name, cfg->node_id); /* likewise */
+    (void)snprintf(m->pending.prefix, sizeof m->pending.prefix, "/orbitkv/v1/%s/pending/",
+                   cfg->cluster_name); /* likewise */
     oc_kv_drop_keys_init(&m->drops, cfg->cluster_name);
     oc_kv_format_encode(&m->values[OC_KV_KEY_FORMAT]);
     m->listed = (struct oc_kv_listed_nodes){.cluster_name = cfg->cluster_name,

@@ -65,7 +65,8 @@ struct oc_kv_ssd_index {
     enum oc_kv_write_policy policy;
     struct oc_kv_store *store;
     struct oc_kv_listener saved, hit, removal, save_ended, entry_leaving, namespace, epochs;
-    bool sweep_due; /* entries may be of dropped namespaces */
+    bool is_announced; /* the start's recovery has ended */
+    bool sweep_due;    /* entries may be of dropped namespaces */
     struct oc_kv_scan sweep;
     struct oc_list volumes, segments;
     /* One after another. The end of the recovery frees them, unless somebody has taken them. */
@@ -91,8 +92,9 @@ void oc_kv_volume_init(struct oc_kv_ssd_index *x, struct oc_kv_volume *v, uint64
 /* Forgets its segments. */
 void oc_kv_volume_done(struct oc_kv_ssd_index *x, struct oc_kv_volume *v);
 
-/* Adds a segment that was found at start; oldest first. It skips blocks of dropped epochs, and
- * those from the first damaged frame of `index` on. OC_E_DATA_LOSS if there was such a frame. */
+/* Adds a segment that was found; oldest first. It skips blocks of dropped epochs, and those from
+ * the first damaged frame of `index` on. OC_E_DATA_LOSS if there was such a frame. After the start,
+ * it also skips blocks that have another copy, unless that is an equal one in the pool. */
 int oc_kv_volume_recover(struct oc_kv_ssd_index *x, struct oc_kv_volume *v, uint64_t id,
                          uint64_t data_bytes, uint64_t index_bytes, struct oc_span index);
 /* Ends the recovery and emits a record for each block, once the store has its listeners. */

@@ -24,10 +24,53 @@ static uint64_t take_parent(struct oc_kv_ssd_index *x, struct oc_kv_frame *links
     links->checksums += sizeof(uint64_t);
     struct oc_span hash = oc_kv_keys_next(&links->keys);
     uint64_t code = oc_kv_code(ns, hash);
-    if (oc_kv_entry_find_code(x->store, code) == NULL) {
+    if (!x->is_announced && oc_kv_entry_find_code(x->store, code) == NULL) {
         note_absent_parent(x, ns, hash);
     }
     return code;
+}
+
+struct found_block {
+    struct oc_kv_namespace *ns;
+    struct oc_span hash;
+    uint64_t parent, checksum, offset;
+};
+
+static void recover_at_start(struct oc_kv_ssd_index *x, struct oc_kv_segment *g,
+                             struct found_block found) {
+    struct oc_kv_entry *e = oc_kv_entry_find(x->store, found.ns, found.hash);
+
+    if (e != NULL) {
+        found.parent = found.parent != 0 ? found.parent : e->node.parent;
+        oc_kv_entry_remove(x->store, e);
+    }
+    e = oc_kv_entry_new(x->store, found.ns, found.hash, found.parent, found.checksum);
+    if (e != NULL) {
+        oc_kv_segment_add(g, e, found.offset);
+        oc_kv_entry_mark_recovered(e);
+    }
+}
+
+static void recover_later(struct oc_kv_ssd_index *x, struct oc_kv_segment *g,
+                          struct found_block found) {
+    struct oc_kv_block *b = oc_kv_store_find_code(x->store, oc_kv_code(found.ns, found.hash));
+
+    if (b != NULL && (b->state != OC_KV_SEALED || b->write_due || b->loan != OC_KV_LOAN_NONE ||
+                      oc_kv_block_checksum(b) != found.checksum)) {
+        return;
+    }
+    struct oc_kv_entry *e =
+        oc_kv_entry_new(x->store, found.ns, found.hash, found.parent, found.checksum);
+    if (e == NULL) {
+        return;
+    }
+    oc_kv_segment_add(g, e, found.offset);
+    if (b != NULL) {
+        oc_kv_entry_back(e, b);
+    } else {
+        oc_kv_entry_mark_recovered(e);
+        oc_kv_entry_announce(e);
+    }
 }
 
 static void recover_frame(struct oc_kv_ssd_index *x, struct oc_kv_segment *g, struct oc_kv_frame *f,
@@ -41,19 +84,16 @@ static void recover_frame(struct oc_kv_ssd_index *x, struct oc_kv_segment *g, st
     }
     uint64_t bytes = oc_kv_page_round(ns->block_bytes);
     for (size_t i = 0; f->keys.count > 0 && f->offset + (i + 1) * bytes <= g->data_bytes; i++) {
-        struct oc_span hash = oc_kv_keys_next(&f->keys);
-        struct oc_kv_entry *e = oc_kv_entry_find(x->store, ns, hash);
-        uint64_t parent = take_parent(x, links, ns, i);
+        const struct found_block found = {.ns = ns,
+                                          .hash = oc_kv_keys_next(&f->keys),
+                                          .parent = take_parent(x, links, ns, i),
+                                          .checksum = oc_load64(f->checksums + 8 * i),
+                                          .offset = f->offset + i * bytes};
 
-        if (e != NULL) {
-            parent = parent != 0 ? parent : e->node.parent;
-            oc_kv_entry_remove(x->store, e);
-        }
-        e = oc_kv_entry_new(x->store, ns, hash, parent,
-                            oc_load64(f->checksums + i * sizeof(uint64_t)));
-        if (e != NULL) {
-            oc_kv_segment_add(g, e, f->offset + i * bytes);
-            oc_kv_entry_mark_recovered(e);
+        if (x->is_announced) {
+            recover_later(x, g, found);
+        } else {
+            recover_at_start(x, g, found);
         }
     }
     oc_kv_namespace_unref(x->store, ns);
@@ -131,5 +171,6 @@ void oc_kv_ssd_announce(struct oc_kv_ssd_index *x) {
         interleave_volumes(x);
     }
     oc_kv_store_announce_entries(x->store);
+    x->is_announced = true;
     oc_buf_done(&x->absent_parents);
 }

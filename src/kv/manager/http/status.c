@@ -300,6 +300,41 @@ json_t *oc_kv_pooling_page(const struct oc_kv_manager *m) {
                      oc_kv_pooler_busy(p), "drain", drain_of(p), "catalog", catalog);
 }
 
+/* What it does differently because a default was not available. */
+static json_t *notes_of(const struct oc_kv_manager *m) {
+    json_t *notes = json_array();
+
+    if (m->http.is_substitute && m->http.regained == NULL) {
+        (void)json_array_append_new(notes, json_sprintf("%s is taken, so its HTTP port is %u",
+                                                        m->cfg.http_addr, m->http.number));
+    }
+    if (m->peer.is_substitute) {
+        (void)json_array_append_new(notes,
+                                    json_sprintf("%s was taken, so peers reach it at port %u",
+                                                 m->cfg.addr, m->peer.number));
+    }
+    return notes;
+}
+
+char *oc_kv_manager_describe(void *manager, uint8_t tenant) {
+    const struct oc_kv_manager *m = manager;
+    const struct oc_kv_members *members = m->transfer.members;
+    bool is_joining = members != NULL && !oc_kv_members_has_joined(members) &&
+                      oc_kv_members_predecessor_ns(members) == 0 && m->endpoint[0] != '\0';
+    json_auto_t *page =
+        json_pack("{s:s,s:b,s:b,s:b,s:s?,s:I,s:o?,s:i,s:I}", "version", oc_build_version,
+                  "stopping", m->stopping, "joining", is_joining, "started_by_run",
+                  m->cfg.is_started_by_run, "problem", oc_kv_manager_problem(m), "pool_bytes",
+                  (json_int_t)oc_kv_requests_pool_bytes(&m->cache.requests, tenant), "http_addr",
+                  json_string(m->cfg.http_addr), "http_port", (int)m->http.number, "drain_ms",
+                  (json_int_t)m->cfg.drain_ms);
+
+    if (page != NULL && tenant == 0) { /* other users see no paths */
+        (void)json_object_set_new(page, "settings", json_loads(m->cfg.settings, 0, NULL));
+    }
+    return page != NULL ? json_dumps(page, JSON_COMPACT) : NULL;
+}
+
 json_t *oc_kv_manager_status(const struct oc_kv_manager *m) {
     const struct oc_kv_members_config *cfg = &m->cfg.members;
     json_t *cluster =
@@ -311,12 +346,12 @@ json_t *oc_kv_manager_status(const struct oc_kv_manager *m) {
                         "placement", oc_kv_placement_page(m), "pooling", oc_kv_pooling_page(m));
 
     /* A socket path that is not UTF-8 becomes null. */
-    return json_pack("{s:s,s:s?,s:o?,s:b,s:o?,s:o,s:o?,s:o?,s:o?,s:o?,s:o?,s:o,s:o}", "version",
+    return json_pack("{s:s,s:s?,s:o?,s:b,s:o?,s:o,s:o?,s:o?,s:o?,s:o?,s:o?,s:o,s:o,s:o}", "version",
                      oc_build_version, "problem", oc_kv_manager_problem(m), "socket",
                      json_string(m->engines.address.sun_path), "ssd",
                      m->cache.ssd.index.policy != OC_KV_WRITE_NONE, "cluster", cluster, "security",
                      security_of(m), "events", events_of(&m->events), "gpus",
                      gpus_of(&m->cache.gpus), "rdma", rdma_of(&m->transports), "staging",
                      staging_of(&m->engines), "shared", shared_of(&m->cache.shared), "copies",
-                     copies_of(m), "ssd_problems", ssd_problems(m));
+                     copies_of(m), "ssd_problems", ssd_problems(m), "notes", notes_of(m));
 }

@@ -18,5 +18,7 @@ void oc_kv_ui_page(struct oc_http *req, void *service);
 void oc_kv_ui_script(struct oc_http *req, void *service);
 /* The body of /pooling. */
 json_t *oc_kv_pooling_page(const struct oc_kv_manager *m);
+/* What the engine socket tells `orbitkv`; see `describe` of struct oc_kv_engines. */
+char *oc_kv_manager_describe(void *manager, uint8_t tenant);
 
 #endif
