@@ -159,9 +159,12 @@ class Hybrid:
         tables = SimpleNamespace(blocks=[self.pool[i : i + 20] for i in (0, 20, 40)])
         pool = SimpleNamespace(blocks=self.pool, touch=self.count(1), free_blocks=self.count(-1))
         blocks = SimpleNamespace(get_blocks=lambda _: tables, block_pool=pool)
-        self.failures = []
+        self.failures, self.connected = [], []
+        config, options = configure(parts, managers[0], True)
+        options.report_connection = self.connected.append
         self.side = parts.Scheduler(
-            *configure(parts, managers[0], True),
+            config,
+            options,
             first,
             blocks,
             others,
@@ -248,6 +251,18 @@ def test_the_question_for_windows_and_states_is_answered_during_the_forward_pass
     engine.step()
     manager.wait_metric("orbitkv_query_reserved_bytes", (16 + 2 + 1) * 8)
     assert engine.side.match(engine.request, 0) == 32
+
+
+def test_an_engine_is_connected_only_if_each_of_its_hosts_is(hybrid):
+    engine, (_, second) = hybrid(2)
+    for host in (0, 1):
+        engine.cache(host, 32, 32)
+    assert (engine.hit(), engine.connected) == (32, [True])
+    second.kill()
+    assert (engine.hit(), engine.connected) == (0, [True, False])
+    second.start()
+    wait_for(lambda: engine.hosts[1].namespaces[1].save([b"key"], bytes(8)), "the reconnection")
+    assert (engine.hit(), engine.connected) == (0, [True, False, True])
 
 
 def test_a_missing_group_shortens_the_hit_and_marks_the_branch_point(hybrid):

@@ -10,7 +10,7 @@ import contextlib
 import itertools
 import math
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Protocol
 
@@ -169,10 +169,10 @@ class _LocalAnswer:
 
 
 class Hosts:
-    """The scheduler's end of the relay."""
+    """The scheduler's end of the relay. Each answer tells whether every host has a manager."""
 
-    def __init__(self, count: int) -> None:
-        self.count = count
+    def __init__(self, count: int, note_connected: Callable[[bool], None]) -> None:
+        self.count, self.note_connected = count, note_connected
         self.answers: dict[int, list[list[bytes]]] = {}
         self._numbers = itertools.count()
         self._outbox = Plan()
@@ -185,7 +185,7 @@ class Hosts:
     def ask(self, question: Question) -> Answer:
         number = next(self._numbers)
         self._outbox.questions[number], self.answers[number] = question, []
-        return _RelayedAnswer(self, number)
+        return _RelayedAnswer(self, number, question)
 
     def finish(self, number: int) -> None:
         self._outbox.finishes.append(number)
@@ -206,13 +206,18 @@ class Hosts:
 
 
 class _RelayedAnswer:
-    def __init__(self, hosts: Hosts, number: int) -> None:
+    def __init__(self, hosts: Hosts, number: int, question: Question) -> None:
         self._hosts, self._number = hosts, number
+        self._misses = [bytes(len(keys)) for keys in question.keys.values()]
 
     def poll(self) -> list[bytes] | None:
         answers = self._hosts.answers[self._number]
         if len(answers) < self._hosts.count:
             return None
+        if self._misses:
+            self._hosts.note_connected(all(answers))
+        if not all(answers):
+            return self._misses
         return [_combined(group) for group in zip(*answers, strict=True)]
 
     def forecasts(self) -> list[list[Forecast]]:
@@ -229,14 +234,19 @@ class _RelayedAnswer:
 
 
 class Relay:
-    """A worker's end of the relay. A question that fails is answered with misses."""
+    """A worker's end of the relay. A question that fails is answered with misses.
+
+    A host that has no manager answers with no group at all.
+    """
 
     def __init__(self) -> None:
         self._open: dict[int, Answer] = {}
         self._unanswered: dict[int, Question] = {}
+        self._host: Host | None = None
         self._log = RateLimitedLog()
 
     def start(self, host: Host | None, plan: Plan) -> None:
+        self._host = host or self._host
         for number in plan.releases:
             self._unanswered.pop(number, None)
             if answer := self._open.pop(number, None):
@@ -261,6 +271,8 @@ class Relay:
                     sources = self._open[number].poll()
             except Error as error:
                 self._log.warn("a query failed: %s", error)
+                if self._host and self._host.cache.capacity() is None:
+                    sources = []
             if sources is not None:
                 answers.append((number, sources))
                 del self._unanswered[number]

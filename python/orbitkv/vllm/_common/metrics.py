@@ -166,7 +166,7 @@ class Prometheus(KVConnectorPromMetrics):  # type: ignore[misc]
         )
         self._connected = metric_types[Gauge](
             name="vllm:orbitkv_connected",
-            documentation="1 if the scheduler was connected to its manager in its latest step.",
+            documentation="1 if each host of the engine had its manager in the latest step.",
             labelnames=labelnames,
             multiprocess_mode="mostrecent",
         )

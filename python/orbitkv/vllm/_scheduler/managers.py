@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import logging
+import threading
+from collections.abc import Callable
+
 from ..._adapter.drops import Drops
 from ..._adapter.hints import Hint, Sender
 from ..._client.chains import Chain
@@ -11,17 +15,42 @@ from .._common.rules import Rules
 from .._start.config import Options
 
 
+class _Connection:
+    """An engine is connected only if each of its hosts is."""
+
+    def __init__(self, report: Callable[[bool], None]) -> None:
+        self._report, self._lock = report, threading.Lock()
+        self._local = self._hosts = True
+
+    def note_local(self, is_connected: bool) -> None:
+        with self._lock:
+            self._local = is_connected
+            self._report(self._local and self._hosts)
+
+    def note_hosts(self, are_connected: bool) -> None:
+        if are_connected == self._hosts:
+            return
+        if not are_connected:
+            logging.getLogger("orbitkv").warning(
+                "OrbitKV caches nothing until each of this engine's hosts has a manager"
+            )
+        with self._lock:
+            self._hosts = are_connected
+            self._report(self._local and self._hosts)
+
+
 class Managers:
     """The first of the `geometries` names the engine in handoffs and KV events."""
 
     def __init__(self, options: Options, geometries: list[Geometry]) -> None:
         self.geometry, self.geometries = geometries[0], geometries
         own = [each for each in geometries if each.host == self.geometry.host]
-        cache = options.connect_and_watch("scheduler", options.report_connection)
+        connection = _Connection(options.report_connection)
+        cache = options.connect_and_watch("scheduler", connection.note_local)
         self.local = Host(cache, own, options.label)
         self.local.patience_s = self._wait_s = options.scheduler_wait_s
         host_count = len({each.host for each in geometries})
-        self._relay = Hosts(host_count) if host_count > 1 else None
+        self._relay = Hosts(host_count, connection.note_hosts) if host_count > 1 else None
         self._sender = Sender()
         self._drops: dict[str, Drops] = {}  # by host
 
