@@ -75,6 +75,11 @@ static inline bool oc_kv_shared_readable(const struct oc_kv_shared *s) {
 /* Does nothing if it was put lately. The tier must have a link. */
 void oc_kv_shared_put_layout(struct oc_kv_shared *s, struct oc_kv_namespace *ns, uint64_t now_ns);
 
+/* ---- purge.c ---- */
+
+/* Starts the next call that deletes dropped blocks, if one is due. */
+void oc_kv_shared_purge(struct oc_kv_shared *s, uint64_t now_ns);
+
 /* ---- read.c ---- */
 
 bool oc_kv_shared_locate(struct oc_kv_tier *tier, const struct oc_kv_sought *lists, size_t count,

@@ -1,7 +1,7 @@
 /* The table of the shared tier's metrics, and the values that are read from its state. */
 #include "kv/shared/shared.h"
 
-static const char *const ops[] = {"root", "lookup", "read", "check", "write"};
+static const char *const ops[] = {"root", "lookup", "read", "check", "write", "delete"};
 static const char *const misses[] = {"not_found", "checksum",  "error",
                                      "timeout",   "pool_full", "unavailable"};
 static const char *const skips[] = {"evicted", "queue_full", "failed", "doubted"};
@@ -18,6 +18,7 @@ static void collect(struct oc_metrics *m, void *arg) {
 
     oc_kv_gauge(m, OC_KV_H_FAILING, oc_kv_shared_problem(s) != NULL);
     oc_kv_gauge(m, OC_KV_H_READING, s->fetching_bytes);
+    oc_kv_gauge(m, OC_KV_H_PURGING, oc_kv_shared_on(s) && !oc_kv_shared_is_purged(s));
     oc_kv_gauge(m, OC_KV_H_PENDING, oc_kv_shared_pending(s));
     for (unsigned i = 0; i < OC_KV_UNWRITTEN_REASONS; i++) {
         oc_metrics_set(m, OC_KV_H_SKIPS, oc_metrics_series(m, OC_KV_H_SKIPS, i, 0, 0),

@@ -9,7 +9,8 @@ enum oc_kv_shared_op {
     OC_KV_SHARED_LOOKUP,
     OC_KV_SHARED_READ,
     OC_KV_SHARED_CHECK,
-    OC_KV_SHARED_WRITE
+    OC_KV_SHARED_WRITE,
+    OC_KV_SHARED_DELETE
 };
 
 #define OC_KV_SHARED_METRICS(X)                                                                    \
@@ -33,6 +34,10 @@ enum oc_kv_shared_op {
     X(COUNTER, REFRESHED, "orbitkv_shared_refreshed_blocks_total",                                 \
       "Blocks that were not written because the shared tier had them, which counts as a use "      \
       "there.")                                                                                    \
+    X(COUNTER, DELETED, "orbitkv_shared_deleted_objects_total",                                    \
+      "Objects of dropped namespaces that this manager has deleted.")                              \
+    X(GAUGE, PURGING, "orbitkv_shared_delete_pending",                                             \
+      "1 until this manager has found no more objects of dropped namespaces.")                     \
     X(GAUGE, PENDING, "orbitkv_shared_write_queue_pending",                                        \
       "Blocks that wait for a check or a write, or are in one.")                                   \
     X(COUNTER, SKIPS, "orbitkv_shared_write_skips_total",                                          \

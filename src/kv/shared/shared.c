@@ -231,6 +231,9 @@ static bool flushed(struct oc_kv_shared *s) {
     if (oc_kv_shared_pending(s) > 0 || s->polling) {
         return false;
     }
+    if (!oc_kv_shared_is_purged(s) && s->purge_error.code == 0 && oc_kv_shared_usable(s)) {
+        return false;
+    }
     if (s->root.wrote_blocks) {
         s->root.rewrite_ns = s->poll_ns = 0;
         return false;
@@ -279,6 +282,7 @@ static void on_work(struct oc_timer *timer) {
         read_root(s, now_ns);
     }
     oc_kv_shared_watch(s, now_ns);
+    oc_kv_shared_purge(s, now_ns);
     oc_kv_shared_write(s);
     bool busy = s->phase == OC_KV_SHARED_FLUSHING || oc_kv_shared_pending(s) + s->fetch_count > 0;
     uint64_t idle_ns = s->poll_ns > now_ns ? s->poll_ns - now_ns : OC_KV_ROOT_POLL_NS;
@@ -404,6 +408,7 @@ void oc_kv_shared_close(struct oc_kv_shared *s) {
     while (s->buffer_count > 0) {
         free(s->buffers[--s->buffer_count]);
     }
+    oc_kv_purge_done(&s->purge);
     oc_kv_backlog_done(&s->backlog);
     oc_metrics_free(s->metrics);
 }

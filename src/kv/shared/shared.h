@@ -5,6 +5,7 @@
 #define OC_KV_SHARED_SHARED_H
 
 #include "core/kv/shared/backlog.h"
+#include "core/kv/shared/purge.h"
 #include "core/kv/shared/root.h"
 #include "io/loop.h"
 #include "core/kv/request/tier.h"
@@ -61,6 +62,14 @@ struct oc_kv_shared {
     /* layout.c */
     struct oc_list layout_reads;
 
+    /* purge.c */
+    struct oc_kv_purge purge;
+    uint64_t purge_version; /* of the store's epochs, when the last pass began */
+    size_t older_writes;    /* that began before that, and are under way */
+    bool purging;           /* a call is under way */
+    struct oc_kv_pause purge_pause;
+    struct oc_error purge_error; /* of the last call */
+
     /* read.c */
     struct oc_list lookups; /* that have not been sent */
     size_t lookups_sent, waiting_keys;
@@ -101,6 +110,9 @@ void oc_kv_shared_epochs_changed(struct oc_kv_shared *s);
  * says why not. True if it waits. */
 bool oc_kv_shared_open_namespace(struct oc_kv_shared *s, const struct oc_kv_digest *name,
                                  struct oc_kv_tier_waiter *w);
+
+/* Whether the objects of every drop that this manager knows have been deleted. */
+bool oc_kv_shared_is_purged(const struct oc_kv_shared *s);
 
 /* Why queries skip it now, or NULL. */
 const char *oc_kv_shared_problem(const struct oc_kv_shared *s);

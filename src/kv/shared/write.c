@@ -21,6 +21,7 @@ struct write {
     struct oc_kv_roster roster;
     uint8_t *buffer;
     uint64_t bytes;
+    uint64_t purge_version;       /* at its start */
     struct oc_kv_block *blocks[]; /* referenced until they are copied */
 };
 
@@ -151,6 +152,9 @@ static void write_end(struct write *w, bool stored) {
     } else {
         retry_all(s, r, w->call.error.code != 0 && w->call.error.code != OC_E_CANCELLED);
     }
+    if (w->purge_version != s->purge_version) {
+        OC_CHECK(s->older_writes-- > 0);
+    }
     s->write_count--;
     s->writing_blocks -= r->count;
     s->writing_bytes -= charge_of(w);
@@ -278,6 +282,7 @@ static void start_write(struct oc_kv_shared *s) {
         return;
     }
     s->copying = true;
+    w->purge_version = s->purge_version;
     s->write_count++;
     s->writing_blocks += count;
     s->writing_bytes += charge_of(w);

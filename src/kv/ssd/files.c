@@ -293,6 +293,52 @@ void oc_kv_files_delete(const struct oc_kv_files *f, uint64_t segment_id) {
     }
 }
 
+static int write_zeros(int fd, struct oc_kv_byte_range range) {
+    OC_CLEANUP(oc_free_ptr) uint8_t *zeros = calloc(1, OC_KV_REQUEST_BYTES);
+    int errnum = zeros != NULL ? 0 : ENOMEM;
+
+    for (uint64_t at = 0; errnum == 0 && at < range.bytes; at += OC_KV_REQUEST_BYTES) {
+        errnum = write_all(fd, oc_span(zeros, oc_min(range.bytes - at, OC_KV_REQUEST_BYTES)),
+                           range.offset + at);
+    }
+    return errnum;
+}
+
+static int erase_blocks(struct oc_kv_files *f, const struct oc_kv_cleaning *c) {
+    OC_CLEANUP(close_file) int fd = open_file(f, name_of(c->segment_id, BLOCKS).text, O_WRONLY);
+    struct oc_kv_byte_range hole;
+    int errnum = fd < 0 ? errno : 0;
+
+    for (size_t at = 0; errnum == 0 && oc_kv_cleaning_next_hole(c, &at, &hole);) {
+        if (fallocate(fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, (off_t)hole.offset,
+                      (off_t)hole.bytes) != 0) {
+            errnum = errno == EOPNOTSUPP ? write_zeros(fd, hole) : errno;
+        }
+        atomic_fetch_add(&f->progress, 1); /* reads of this file may be waiting for it */
+    }
+    return errnum;
+}
+
+/* The index comes last, because a start takes an erased row as proof that its block is gone. */
+int oc_kv_files_clean(struct oc_kv_files *f, const struct oc_kv_cleaning *c) {
+    OC_DEVICE_CALL();
+    const struct name name = name_of(c->segment_id, INDEX);
+    OC_CLEANUP(oc_free_ptr) uint8_t *index = NULL;
+    size_t len;
+    int errnum = erase_blocks(f, c);
+
+    if (errnum != 0 || (errnum = read_file(f, name.text, &index, &len)) != 0) {
+        return errnum;
+    }
+    const struct oc_kv_byte_range changed = oc_kv_cleaning_edit_index(c, index, len);
+    if (changed.bytes == 0) {
+        return 0;
+    }
+    OC_CLEANUP(close_file) int fd = open_file(f, name.text, O_WRONLY);
+    return fd < 0 ? errno
+                  : write_all(fd, oc_span(index + changed.offset, changed.bytes), changed.offset);
+}
+
 static int append_blocks(struct oc_kv_files *f, const struct oc_kv_write *w, uint8_t *pool,
                          int flags, struct oc_kv_ring **ring) {
     OC_CLEANUP(close_file) int fd = open_blocks(f, w->segment_id, flags);

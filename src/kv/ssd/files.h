@@ -6,7 +6,7 @@
 
 #include <stdatomic.h>
 
-#include "core/kv/ssd/index.h"
+#include "core/kv/ssd/clean.h"
 #include "kv/ssd/io.h"
 
 struct oc_kv_files {
@@ -56,6 +56,8 @@ bool oc_kv_files_lack_state(const struct oc_kv_files *f);
 int oc_kv_files_save_state(const struct oc_kv_files *f, struct oc_span state);
 int oc_kv_files_delete_state(const struct oc_kv_files *f);
 void oc_kv_files_delete(const struct oc_kv_files *f, uint64_t segment_id);
+/* Punches holes, or writes zeros where the file system cannot. */
+int oc_kv_files_clean(struct oc_kv_files *f, const struct oc_kv_cleaning *c);
 /* Writes the blocks, which lie at w->sources in `pool`, and then w->frame. */
 int oc_kv_files_append(struct oc_kv_files *f, const struct oc_kv_write *w, uint8_t *pool,
                        struct oc_kv_ring **ring);

@@ -33,7 +33,7 @@ static void collect(struct oc_metrics *m, void *arg) {
     const struct oc_kv_ssd *ssd = arg;
     const struct oc_kv_ssd_index *index = &ssd->index;
     const struct oc_kv_store_stats *stats = oc_kv_store_stats(ssd->store);
-    uint64_t capacity = 0, used = 0, failing = 0, writing = 0;
+    uint64_t capacity = 0, used = 0, failing = 0, writing = 0, cleaning = 0;
 
     for (const struct oc_kv_path *p = ssd->paths; p < ssd->paths + ssd->path_count; p++) {
         capacity += p->volume.capacity;
@@ -42,11 +42,13 @@ static void collect(struct oc_metrics *m, void *arg) {
             failing++;
         }
         writing += p->write.count;
+        cleaning += p->volume.cleaning_count + p->cleanings.count;
     }
     oc_kv_gauge(m, OC_KV_S_CAPACITY, capacity);
     oc_kv_gauge(m, OC_KV_S_FILESYSTEM, filesystem_bytes(ssd));
     oc_kv_gauge(m, OC_KV_S_USED, used);
     oc_kv_gauge(m, OC_KV_S_FAILING, failing);
+    oc_kv_gauge(m, OC_KV_S_CLEANING, cleaning);
     oc_kv_gauge(m, OC_KV_S_WRITING, writing);
     oc_kv_gauge(m, OC_KV_S_BLOCKS, stats->entries);
     oc_kv_gauge(m, OC_KV_S_BYTES, stats->entry_bytes);

@@ -19,6 +19,8 @@ enum oc_kv_write_failure { OC_KV_DISK_FULL, OC_KV_WRITE_ERROR };
     X(COUNTER, DAMAGED, "orbitkv_ssd_damaged_segments_total",                                      \
       "Segments that could not be recovered in full at start.")                                    \
     X(COUNTER, EVICTIONS, "orbitkv_ssd_evictions_total", "Blocks evicted from SSD.")               \
+    X(GAUGE, CLEANING, "orbitkv_ssd_erase_pending",                                                \
+      "Segments that wait for an erasure of blocks or a record of their uses, or are in one.")     \
     X(COUNTER, FALLBACKS, "orbitkv_ssd_fallbacks_total",                                           \
       "Batches that ran without io_uring or without O_DIRECT.", .labels = {&by_fallback})          \
     X(COUNTER, WRITE_BYTES, "orbitkv_ssd_write_bytes_total", "Block bytes written to SSD.")        \

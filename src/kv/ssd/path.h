@@ -64,6 +64,7 @@ struct oc_kv_path {
     /* While `writing`, an I/O thread reads these and sets the results. */
     struct oc_job job;
     struct oc_kv_ring *ring;
+    struct oc_kv_cleanings cleanings;
     struct oc_kv_write write;
     uint8_t *move_buffer; /* for compaction */
     size_t move_buffer_bytes;

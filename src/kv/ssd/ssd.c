@@ -119,6 +119,15 @@ static int move_blocks(struct oc_kv_path *p) {
     return oc_kv_files_append(&p->files, w, buffer, &p->ring);
 }
 
+/* On an I/O thread. A segment that this job has deleted fails, and has no entries to lose. */
+static void clean_segments(struct oc_kv_path *p) {
+    for (size_t i = 0; i < p->cleanings.count; i++) {
+        struct oc_kv_cleaning *c = &p->cleanings.items[i];
+
+        c->failed = c->failed || oc_kv_files_clean(&p->files, c) != 0;
+    }
+}
+
 /* On an I/O thread. */
 static void run_write(struct oc_job *job) {
     struct oc_kv_path *p = OC_CONTAINER(job, struct oc_kv_path, job);
@@ -134,6 +143,7 @@ static void run_write(struct oc_job *job) {
         /* Without a state the next start keeps no block, so that also makes a drop last. */
         p->state_deleted = p->error != 0 && oc_kv_files_delete_state(&p->files) == 0;
     }
+    clean_segments(p);
     if (p->error == 0 && p->write.count > 0) {
         p->error = p->write.from != NULL
                        ? move_blocks(p)
@@ -197,6 +207,7 @@ static void on_written(struct oc_job *job) {
     }
     uint64_t planned_bytes = p->write.count > 0 ? p->write.data_bytes + p->write.index_bytes : 0;
     oc_kv_write_commit(&ssd->index, &p->write, p->error == 0);
+    oc_kv_cleanings_commit(&ssd->index, &p->volume, &p->cleanings);
     if (p->error != 0) {
         write_failed(p, planned_bytes, now_ns);
     } else if (p->probes && p->shortfall_bytes > 0) {
@@ -209,6 +220,8 @@ static void on_written(struct oc_job *job) {
 
 static void start_write(struct oc_kv_path *p, uint64_t now_ns) {
     struct oc_kv_store *store = p->ssd->store;
+
+    oc_kv_cleanings_plan(&p->volume, &p->cleanings);
     bool planned =
         oc_kv_write_plan(&p->ssd->index, &p->volume, p->ssd->cfg.write_batch_bytes, &p->write);
 
@@ -221,7 +234,8 @@ static void start_write(struct oc_kv_path *p, uint64_t now_ns) {
         oc_buf_init(&p->state, OC_KV_STATE_BYTES_MAX);
         (void)oc_kv_state_encode(oc_kv_store_epochs(store), &p->state); /* or the write fails */
     }
-    if (planned || p->state_due || p->probes || now_ns >= p->check_ns) {
+    bool cleans = p->cleanings.count > 0 || p->volume.cleaning_count > 0;
+    if (planned || cleans || p->state_due || p->probes || now_ns >= p->check_ns) {
         p->check_ns = p->ssd->stop_ns == 0 ? now_ns + CHECK_MS * OC_NS_PER_MS : UINT64_MAX;
         p->writing = true;
         p->start_ns = now_ns;

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "core/kv/block/private.h"
+#include "core/kv/ssd/clean.h"
 #include "core/kv/ssd/format.h"
 
 #define DATA_BYTES (UINT64_C(1) << 20)
@@ -25,6 +26,25 @@ static void parse_state(struct oc_span bytes) {
         OC_CHECK(oc_kv_state_encode(&first, &encoded) == 0);
         OC_CHECK(oc_kv_state_parse(oc_buf_span(&encoded), &second) == 0);
         OC_CHECK(!oc_kv_epochs_merge(&first, &second) && !oc_kv_epochs_merge(&second, &first));
+    }
+}
+
+/* With every second block live, an edit leaves frames that parse as far as before. */
+static void clean(struct oc_span index) {
+    static struct oc_kv_kept kept[DATA_BYTES / OC_KV_PAGE_BYTES / 2];
+    static struct oc_kv_frame frame;
+    const struct oc_kv_cleaning c = {.kept = kept, .kept_count = OC_ARRAY_LEN(kept)};
+    OC_CLEANUP(oc_free_ptr) uint8_t *copy = malloc(index.len);
+
+    OC_CHECK(copy != NULL);
+    for (uint32_t i = 0; i < OC_ARRAY_LEN(kept); i++) {
+        kept[i] = (struct oc_kv_kept){.page = 2 * i, .pages = 1};
+    }
+    struct oc_span edited = oc_span(memcpy(copy, index.p, index.len), index.len);
+    (void)oc_kv_cleaning_edit_index(&c, copy, index.len); /* it may change anything */
+    OC_CHECK(oc_kv_cleaning_edit_index(&c, copy, index.len).bytes == 0);
+    while (oc_kv_frame_parse(&index, 0, &frame) == 0) {
+        OC_CHECK(oc_kv_frame_parse(&edited, 0, &frame) == 0);
     }
 }
 
@@ -67,6 +87,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
         }
         parse_state(oc_span(bytes, len));
         recover(oc_span(bytes, len));
+        clean(oc_span(bytes, len));
         free(bytes);
     }
     return 0;

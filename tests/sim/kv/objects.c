@@ -22,7 +22,7 @@ struct ocache_client {
     uint64_t stall_ms;
 };
 
-enum kind { GET, PUT, DELETE };
+enum kind { GET, PUT, DELETE, LIST, DELETE_PREFIX };
 
 struct call {
     struct oc_list link;
@@ -129,6 +129,32 @@ static void stream(const struct call *c, struct ocache_result *result, bool brea
     }
 }
 
+/* The key of a change is the prefix, and its value the key to list after. */
+static void walk(const struct call *c, struct ocache_result *result) {
+    static struct ocache_entry entry;
+    static struct ocache_list list = {.entries = &entry};
+    const struct ocache_change *range = &c->changes[0];
+
+    list.count = 0;
+    result->list = c->kind == LIST ? &list : NULL;
+    oc_list_each_safe (it, tmp, &order) {
+        struct object *o = OC_CONTAINER(it, struct object, link);
+
+        if (!oc_span_starts_with(o->key, oc_span(range->key, range->key_len))) {
+            continue;
+        }
+        if (c->kind == DELETE_PREFIX) {
+            erase(o);
+            result->deleted++;
+        } else if (oc_span_compare(o->key, oc_span(range->value, range->value_len)) > 0 &&
+                   (list.count == 0 ||
+                    oc_span_compare(o->key, oc_span(entry.key, entry.key_len)) < 0)) {
+            entry = (struct ocache_entry){.key = (const char *)o->key.p, .key_len = o->key.len};
+            list.count = 1;
+        }
+    }
+}
+
 static void execute(struct call *c) {
     static struct ocache_item items[OC_KV_PACK_BLOCKS];
     struct ocache_result result = {.message = "simulated", .items = items};
@@ -143,6 +169,9 @@ static void execute(struct call *c) {
         if (c->kind == DELETE) {
             erase(oc_map_find(&by_key, oc_span(change->key, change->key_len)));
         }
+    }
+    if (acts && c->kind >= LIST) {
+        walk(c, &result);
     }
     if (acts && !c->batch) {
         result.code = items[0].code;
@@ -184,7 +213,7 @@ static uint64_t begin(struct ocache_client *client, struct call head,
         OC_CHECK(copy != NULL);
         c->changes[i] = changes[i];
         c->changes[i].key = memcpy(copy, changes[i].key, changes[i].key_len);
-        if (c->kind == PUT) {
+        if (c->kind == PUT || c->kind == LIST) {
             c->changes[i].value =
                 memcpy(copy + changes[i].key_len, changes[i].value, changes[i].value_len);
         }
@@ -299,4 +328,26 @@ uint64_t ocache_delete_async(struct ocache_client *client, const void *key, size
                              const struct ocache_options *opt, ocache_done_fn done, void *user) {
     return begin(client, (struct call){.kind = DELETE, .done = done, .user = user, .count = 1},
                  &(struct ocache_change){.key = key, .key_len = key_len}, opt);
+}
+
+uint64_t ocache_list_page_async(struct ocache_client *client, const struct ocache_list_query *query,
+                                const struct ocache_options *opt, ocache_done_fn done, void *user) {
+    const struct ocache_change range = {.key = query->prefix,
+                                        .key_len = query->prefix_len,
+                                        .value = query->start_key,
+                                        .value_len = query->start_key_len};
+
+    OC_CHECK(query->limit == 1);
+    return begin(client, (struct call){.kind = LIST, .done = done, .user = user, .count = 1},
+                 &range, opt);
+}
+
+uint64_t ocache_delete_prefix_async(struct ocache_client *client, const void *prefix,
+                                    size_t prefix_len, unsigned flags,
+                                    const struct ocache_options *opt, ocache_done_fn done,
+                                    void *user) {
+    OC_CHECK(flags == 0);
+    return begin(client,
+                 (struct call){.kind = DELETE_PREFIX, .done = done, .user = user, .count = 1},
+                 &(struct ocache_change){.key = prefix, .key_len = prefix_len}, opt);
 }

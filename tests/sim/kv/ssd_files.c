@@ -71,7 +71,11 @@ static int disk_space(struct statvfs *ret) {
     return result_of(r);
 }
 
-static int disk_extend(uint64_t bytes) {
+static int disk_allocate(int mode, uint64_t bytes) {
+    if (mode != 0) {
+        errno = EOPNOTSUPP; /* this disk has no holes */
+        return -1;
+    }
     int r = disk()->reserve(file, bytes, NULL);
 
     return result_of(r != 0 ? r : disk()->truncate(file, bytes, NULL));
@@ -159,7 +163,7 @@ static int disk_sync(int fd) {
 #define fstat(fd, st)                           disk_stat(fd, st)
 #define fstatat(fd, name, st, flags)            ((void)(fd), disk_stat_name(name, st))
 #define fstatvfs(fd, st)                        ((void)(fd), disk_space(st))
-#define fallocate(fd, mode, offset, len)        disk_extend((uint64_t)((offset) + (len)))
+#define fallocate(fd, mode, offset, len)        disk_allocate(mode, (uint64_t)((offset) + (len)))
 #define read(fd, dst, len)                      disk_read(dst, len)
 #define pwrite(fd, bytes, len, offset)          ((void)(fd), disk_write(bytes, len, offset))
 #define preadv(fd, iov, count, offset)          disk_transfer(false, iov, count, offset)

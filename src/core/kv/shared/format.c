@@ -32,6 +32,54 @@ void oc_kv_folder_key(const char *prefix, uint64_t generation, const struct oc_k
         OC_KV_SHARED_VERSION, oc_kv_digest_format(&ns->name).text, generation, ns->epoch);
 }
 
+void oc_kv_name_key(const char *prefix, const struct oc_kv_digest *name,
+                    struct oc_kv_object_key *ret) {
+    OC_CHECK(strlen(prefix) <= OC_KV_PREFIX_BYTES_MAX);
+    ret->len =
+        (size_t)snprintf(ret->text, sizeof ret->text, "%s/v%u/", prefix, OC_KV_SHARED_VERSION);
+    if (name != NULL) {
+        ret->len += (size_t)snprintf(ret->text + ret->len, sizeof ret->text - ret->len, "%s/",
+                                     oc_kv_digest_format(name).text);
+    }
+    ret->folder_len = ret->len;
+}
+
+/* Reads up to 16 hexadecimal digits and the character `end`. */
+static bool take_number(struct oc_span key, size_t *at, uint8_t end, uint64_t *ret) {
+    static const char digits[] = "0123456789abcdef";
+    size_t first = *at;
+    const char *digit;
+
+    for (*ret = 0; *at < key.len && *at < first + 16 &&
+                   (digit = memchr(digits, key.p[*at], sizeof digits - 1)) != NULL;
+         ++*at) {
+        *ret = *ret << 4 | (uint64_t)(digit - digits);
+    }
+    return *at > first && *at < key.len && key.p[(*at)++] == end;
+}
+
+bool oc_kv_key_parse(const char *prefix, struct oc_span key, struct oc_kv_key_parts *ret) {
+    struct oc_kv_object_key all;
+    uint64_t generation;
+
+    oc_kv_name_key(prefix, NULL, &all);
+    size_t at = all.len + 2 * sizeof ret->name + 1;
+    if (key.len <= at || !oc_span_starts_with(key, oc_span(all.text, all.len)) ||
+        key.p[at - 1] != '/' ||
+        !oc_kv_digest_parse(oc_span_part(key, all.len, 2 * sizeof ret->name), &ret->name)) {
+        return false;
+    }
+    ret->is_layout = oc_span_equal(oc_span_part(key, at, key.len - at), OC_SPAN_LIT("layout"));
+    if (ret->is_layout) {
+        at = key.len;
+    } else if (!take_number(key, &at, '-', &generation) ||
+               !take_number(key, &at, '/', &ret->epoch)) {
+        return false;
+    }
+    ret->folder_len = at;
+    return true;
+}
+
 static void set_name(struct oc_kv_object_key *key, char kind, struct oc_span bytes) {
     static const char digits[] = "0123456789abcdef";
     char *at = key->text + key->folder_len;

@@ -24,9 +24,22 @@ void oc_kv_layout_key(const char *prefix, const struct oc_kv_digest *name,
                       struct oc_kv_object_key *ret);
 void oc_kv_folder_key(const char *prefix, uint64_t generation, const struct oc_kv_namespace *ns,
                       struct oc_kv_object_key *ret);
+/* What all keys of a name begin with, or with NULL those of all names. */
+void oc_kv_name_key(const char *prefix, const struct oc_kv_digest *name,
+                    struct oc_kv_object_key *ret);
 /* These two replace what follows the key's folder. */
 void oc_kv_locator_key(struct oc_kv_object_key *key, struct oc_span hash);
 void oc_kv_pack_key(struct oc_kv_object_key *key, uint64_t pack);
+
+struct oc_kv_key_parts {
+    struct oc_kv_digest name;
+    bool is_layout;
+    uint64_t epoch;    /* of a folder */
+    size_t folder_len; /* of a layout: the whole key */
+};
+
+/* False unless it is a layout, or lies in a folder. */
+bool oc_kv_key_parse(const char *prefix, struct oc_span key, struct oc_kv_key_parts *ret);
 
 struct oc_kv_locator {
     uint64_t pack;

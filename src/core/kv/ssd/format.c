@@ -8,7 +8,8 @@
 #define FRAME_FIXED   64u
 #define EPOCH_BYTES   40u
 /* Offsets and epochs stay far from overflowing. */
-#define NUMBER_MAX ((uint64_t)INT64_MAX)
+#define NUMBER_MAX      ((uint64_t)INT64_MAX)
+#define BLOCK_BYTES_MAX (UINT64_C(1) << 38)
 
 /* ---- records ---- */
 
@@ -136,6 +137,27 @@ int oc_kv_frame_parse(struct oc_span *bytes, uint64_t segment_id, struct oc_kv_f
     }
     ret->checksums = body.p + FRAME_FIXED + 8 * ret->slot_count;
     return 0;
+}
+
+uint64_t oc_kv_frame_block_bytes(const struct oc_kv_frame *f) {
+    uint64_t bytes = 0;
+
+    for (size_t i = 0; i < f->slot_count; i++) {
+        if (!oc_add_ok(bytes, f->slot_bytes[i], &bytes) || bytes > BLOCK_BYTES_MAX) {
+            return 0;
+        }
+    }
+    return oc_kv_page_round(bytes);
+}
+
+bool oc_kv_row_is_erased(uint64_t checksum, struct oc_span hash) {
+    static const uint8_t zeros[OC_KV_HASH_MAX];
+
+    return checksum == 0 && memcmp(hash.p, zeros, hash.len) == 0;
+}
+
+void oc_kv_frame_reseal(uint8_t *record, size_t len) {
+    (void)seal_record(record, record + len, FRAME_MAGIC, OC_KV_SSD_VERSION); /* it returns `len` */
 }
 
 /* ---- the state ---- */

@@ -13,6 +13,7 @@
  * links: a frame with the epoch 2^64 - 1 and no slots, just before the frame that it describes. Its
  *        hashes are those of parents, and in place of a checksum each has the position of its
  * child. The first directories of format 1 have no links.
+ * erased: a block whose checksum and hash are zeros. Its link has zeros for a hash.
  * state: floor (8), then for each dropped namespace its name (32) and epoch (8) */
 #ifndef OC_CORE_KV_SSD_FORMAT_H
 #define OC_CORE_KV_SSD_FORMAT_H
@@ -41,6 +42,12 @@ struct oc_kv_frame {
 void oc_kv_frame_encode(struct oc_kv_write *w, const struct oc_span *parents);
 /* Removes the first frame from `bytes`. OC_E_DATA_LOSS if it is not a frame of this segment. */
 int oc_kv_frame_parse(struct oc_span *bytes, uint64_t segment_id, struct oc_kv_frame *ret);
+
+/* What each block of a frame takes in the data file. 0 if that is impossible. */
+uint64_t oc_kv_frame_block_bytes(const struct oc_kv_frame *f);
+bool oc_kv_row_is_erased(uint64_t checksum, struct oc_span hash);
+/* Updates the CRC of a frame that was changed in place. */
+void oc_kv_frame_reseal(uint8_t *record, size_t len);
 
 /* Appends it. OC_E_EXHAUSTED without memory. */
 int oc_kv_state_encode(const struct oc_kv_epochs *epochs, struct oc_buf *out);

@@ -47,6 +47,7 @@ struct oc_kv_segment *oc_kv_segment_new(struct oc_kv_ssd_index *x, struct oc_kv_
     if (g != NULL) {
         *g = (struct oc_kv_segment){.volume = v, .id = id, .position = v->used};
         g->group.stalled = &v->stalled;
+        oc_list_init(&g->cleaning_link);
         oc_list_init(&g->group.link);
         oc_list_init(&g->group.entries);
         oc_kv_store_append_group(x->store, &g->group);
@@ -75,6 +76,7 @@ void oc_kv_segment_free(struct oc_kv_ssd_index *x, struct oc_kv_segment *g) {
         oc_kv_entry_remove(x->store, OC_CONTAINER(it, struct oc_kv_entry, link));
     }
     oc_kv_segment_close(g);
+    oc_kv_segment_unqueue(g);
     g->volume->data_bytes -= g->data_bytes;
     g->volume->used -= g->data_bytes + g->index_bytes;
     oc_list_remove(&g->group.link);
@@ -100,6 +102,10 @@ static void on_entry_leaving(void *index, const struct oc_kv_store_event *e) {
     g->live_bytes -= oc_kv_entry_bytes(e->entry);
     g->volume->live_bytes -= oc_kv_entry_bytes(e->entry);
     refile(g);
+    g->has_remains = true;
+    if (e->entry->ns->dropped) {
+        oc_kv_segment_condemn(index, g);
+    }
     if (g->fill == 0) {
         oc_kv_ssd_notify(index);
     }
@@ -114,8 +120,18 @@ static void on_namespace(void *index, const struct oc_kv_store_event *e) {
     }
 }
 
+/* Nothing records whose blocks a segment has lost to eviction, so all remains go. */
 static void on_epochs(void *index, const struct oc_kv_store_event *e) {
+    struct oc_kv_ssd_index *x = index;
+
     (void)e; /* each volume saves all epochs */
+    oc_list_each (it, &x->segments) {
+        struct oc_kv_segment *g = OC_CONTAINER(it, struct oc_kv_segment, link);
+
+        if (g->has_remains) {
+            oc_kv_segment_condemn(x, g);
+        }
+    }
     oc_kv_ssd_notify(index);
 }
 
@@ -170,6 +186,7 @@ void oc_kv_volume_init(struct oc_kv_ssd_index *x, struct oc_kv_volume *v, uint64
     for (size_t i = 0; i < OC_ARRAY_LEN(v->fills); i++) {
         oc_list_init(&v->fills[i]);
     }
+    oc_list_init(&v->cleanings);
     oc_list_push_back(&x->volumes, &v->link);
 }
 

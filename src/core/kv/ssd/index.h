@@ -35,6 +35,8 @@ struct oc_kv_volume {
     uint64_t capacity, used; /* bytes of both files of each segment; the driver sets `capacity` */
     uint64_t data_bytes, live_bytes; /* of the data files, and of the entries */
     uint64_t ceiling;                /* after the disk was full: `used` must fall below this */
+    struct oc_list cleanings;        /* the segments that are due for one; see clean.h */
+    uint64_t cleaning_count;
     uint64_t next_id;
     bool busy;    /* between a plan with blocks and its commit */
     bool stalled; /* set by the driver: its blocks count as absent */
@@ -43,11 +45,12 @@ struct oc_kv_volume {
 
 struct oc_kv_segment {
     struct oc_kv_entry_group group;
-    struct oc_list link, volume_link;
+    struct oc_list link, volume_link, cleaning_link;
     struct oc_kv_volume *volume;
     uint64_t id, data_bytes, index_bytes, live_bytes;
     uint64_t position; /* the volume's `used` when it began */
     unsigned fill;
+    bool has_remains; /* of blocks that have left, which no cleaning has erased */
 };
 
 static inline struct oc_kv_segment *oc_kv_entry_segment(const struct oc_kv_entry *e) {
@@ -150,6 +153,9 @@ void oc_kv_segment_close(struct oc_kv_segment *g); /* it takes no more blocks */
 void oc_kv_segment_free(struct oc_kv_ssd_index *x, struct oc_kv_segment *g);
 /* Gives an entry its first place, or another. */
 void oc_kv_segment_add(struct oc_kv_segment *g, struct oc_kv_entry *e, uint64_t offset);
+/* It has remains that may not stay. */
+void oc_kv_segment_condemn(struct oc_kv_ssd_index *x, struct oc_kv_segment *g);
+void oc_kv_segment_unqueue(struct oc_kv_segment *g); /* from the cleanings */
 /* Makes the write queue follow the store's events. */
 void oc_kv_write_listen(struct oc_kv_ssd_index *x);
 

@@ -15,14 +15,21 @@ static void note_absent_parent(struct oc_kv_ssd_index *x, const struct oc_kv_nam
     }
 }
 
-/* The parent of the block at `position`, or 0. The links are in the order of their blocks. */
-static uint64_t take_parent(struct oc_kv_ssd_index *x, struct oc_kv_frame *links,
-                            const struct oc_kv_namespace *ns, size_t position) {
+/* The hash of the parent of the block at `position`, or none. The links are in the order of their
+ * blocks. */
+static struct oc_span take_parent(struct oc_kv_frame *links, size_t position) {
     if (links->keys.count == 0 || oc_load64(links->checksums) != position) {
-        return 0;
+        return OC_SPAN_EMPTY;
     }
     links->checksums += sizeof(uint64_t);
-    struct oc_span hash = oc_kv_keys_next(&links->keys);
+    return oc_kv_keys_next(&links->keys);
+}
+
+static uint64_t code_of_parent(struct oc_kv_ssd_index *x, const struct oc_kv_namespace *ns,
+                               struct oc_span hash) {
+    if (hash.len == 0) {
+        return 0;
+    }
     uint64_t code = oc_kv_code(ns, hash);
     if (!x->is_announced && oc_kv_entry_find_code(x->store, code) == NULL) {
         note_absent_parent(x, ns, hash);
@@ -36,7 +43,8 @@ struct found_block {
     uint64_t parent, checksum, offset;
 };
 
-static void recover_at_start(struct oc_kv_ssd_index *x, struct oc_kv_segment *g,
+/* These two return whether the block has got an entry. */
+static bool recover_at_start(struct oc_kv_ssd_index *x, struct oc_kv_segment *g,
                              struct found_block found) {
     struct oc_kv_entry *e = oc_kv_entry_find(x->store, found.ns, found.hash);
 
@@ -49,20 +57,21 @@ static void recover_at_start(struct oc_kv_ssd_index *x, struct oc_kv_segment *g,
         oc_kv_segment_add(g, e, found.offset);
         oc_kv_entry_mark_recovered(e);
     }
+    return e != NULL;
 }
 
-static void recover_later(struct oc_kv_ssd_index *x, struct oc_kv_segment *g,
+static bool recover_later(struct oc_kv_ssd_index *x, struct oc_kv_segment *g,
                           struct found_block found) {
     struct oc_kv_block *b = oc_kv_store_find_code(x->store, oc_kv_code(found.ns, found.hash));
 
     if (b != NULL && (b->state != OC_KV_SEALED || b->write_due || b->loan != OC_KV_LOAN_NONE ||
                       oc_kv_block_checksum(b) != found.checksum)) {
-        return;
+        return false;
     }
     struct oc_kv_entry *e =
         oc_kv_entry_new(x->store, found.ns, found.hash, found.parent, found.checksum);
     if (e == NULL) {
-        return;
+        return false;
     }
     oc_kv_segment_add(g, e, found.offset);
     if (b != NULL) {
@@ -71,38 +80,50 @@ static void recover_later(struct oc_kv_ssd_index *x, struct oc_kv_segment *g,
         oc_kv_entry_mark_recovered(e);
         oc_kv_entry_announce(e);
     }
+    return true;
 }
 
-static void recover_frame(struct oc_kv_ssd_index *x, struct oc_kv_segment *g, struct oc_kv_frame *f,
-                          struct oc_kv_frame *links) {
-    struct oc_kv_namespace *ns;
+/* Returns where its blocks end in the data file. */
+static uint64_t recover_frame(struct oc_kv_ssd_index *x, struct oc_kv_segment *g,
+                              struct oc_kv_frame *f, struct oc_kv_frame *links) {
+    uint64_t bytes = oc_kv_frame_block_bytes(f), end = f->offset;
+    struct oc_kv_namespace *ns = NULL;
 
     /* A namespace also fails to open if its blocks no longer fit the pool. */
-    if (f->epoch != oc_kv_epochs_get(oc_kv_store_epochs(x->store), &f->name) ||
+    if (bytes == 0 || f->epoch != oc_kv_epochs_get(oc_kv_store_epochs(x->store), &f->name) ||
         oc_kv_namespace_ref(x->store, &f->name, f->slot_bytes, f->slot_count, &ns, NULL) != 0) {
-        return;
+        ns = NULL;
     }
-    uint64_t bytes = oc_kv_page_round(ns->block_bytes);
-    for (size_t i = 0; f->keys.count > 0 && f->offset + (i + 1) * bytes <= g->data_bytes; i++) {
-        const struct found_block found = {.ns = ns,
-                                          .hash = oc_kv_keys_next(&f->keys),
-                                          .parent = take_parent(x, links, ns, i),
-                                          .checksum = oc_load64(f->checksums + 8 * i),
-                                          .offset = f->offset + i * bytes};
+    for (size_t i = 0; f->keys.count > 0; i++, end += bytes) {
+        const struct oc_span parent = take_parent(links, i);
+        struct found_block found = {.ns = ns,
+                                    .hash = oc_kv_keys_next(&f->keys),
+                                    .checksum = oc_load64(f->checksums + i * sizeof(uint64_t)),
+                                    .offset = end};
+        bool is_live = false;
 
-        if (x->is_announced) {
-            recover_later(x, g, found);
-        } else {
-            recover_at_start(x, g, found);
+        if (oc_kv_row_is_erased(found.checksum, found.hash)) {
+            continue;
+        }
+        if (ns != NULL && end + bytes <= g->data_bytes) {
+            found.parent = code_of_parent(x, ns, parent);
+            is_live = x->is_announced ? recover_later(x, g, found) : recover_at_start(x, g, found);
+        }
+        if (!is_live) {
+            oc_kv_segment_condemn(x, g);
         }
     }
-    oc_kv_namespace_unref(x->store, ns);
+    if (ns != NULL) {
+        oc_kv_namespace_unref(x->store, ns);
+    }
+    return end;
 }
 
 int oc_kv_volume_recover(struct oc_kv_ssd_index *x, struct oc_kv_volume *v, uint64_t id,
                          uint64_t data_bytes, uint64_t index_bytes, struct oc_span index) {
     struct oc_kv_segment *g = oc_kv_segment_new(x, v, id);
     struct oc_kv_frame frame, links;
+    uint64_t end = 0;
     int r = 0;
 
     if (g == NULL) {
@@ -115,9 +136,12 @@ int oc_kv_volume_recover(struct oc_kv_ssd_index *x, struct oc_kv_volume *v, uint
             links.keys = frame.keys;
             links.checksums = frame.checksums;
         } else if (data_bytes / OC_KV_PAGE_BYTES <= UINT32_MAX) {
-            recover_frame(x, g, &frame, &links);
+            end = recover_frame(x, g, &frame, &links);
             links.keys.count = 0;
         }
+    }
+    if (end < data_bytes) { /* a write without its frame */
+        oc_kv_segment_condemn(x, g);
     }
     return r;
 }

@@ -371,6 +371,7 @@ void oc_kv_write_commit(struct oc_kv_ssd_index *x, struct oc_kv_write *w, bool w
     if (w->segment == NULL) {
         return;
     }
+    uint64_t whole_bytes = w->segment->live_bytes + w->data_bytes;
     if (!written) {
         oc_kv_segment_close(w->segment);
     }
@@ -384,6 +385,9 @@ void oc_kv_write_commit(struct oc_kv_ssd_index *x, struct oc_kv_write *w, bool w
             commit_block(x, w, i);
         }
         release_block(w->blocks[i]);
+    }
+    if (w->segment->live_bytes < whole_bytes) { /* some of its blocks have no entry */
+        oc_kv_segment_condemn(x, w->segment);
     }
     w->segment->volume->busy = false;
     w->segment = NULL;

@@ -270,6 +270,8 @@ static json_t *shared_of(const struct oc_kv_shared *s) {
         add_problem(problems, "queries skip it", oc_kv_shared_problem(s));
     } else if (s->write_error.code != 0) {
         add_problem(problems, "the last write has failed", s->write_error.msg);
+    } else if (s->purge_error.code != 0) {
+        add_problem(problems, "dropped blocks are not deleted yet", s->purge_error.msg);
     }
     return json_pack("{s:o,s:s,s:b,s:o}", "addresses", addresses, "prefix", s->cfg.prefix, "tls",
                      client->tls, "problems", problems);

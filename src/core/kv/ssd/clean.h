@@ -1,0 +1,47 @@
+/* A cleaning erases the remains of the blocks that have left a segment: their bytes in the data
+ * file, and their hashes and checksums in the index. The live blocks stay where they are. A segment
+ * is due for one when it may have remains of dropped blocks. */
+#ifndef OC_CORE_KV_SSD_CLEAN_H
+#define OC_CORE_KV_SSD_CLEAN_H
+
+#include "core/kv/ssd/index.h"
+
+#define OC_KV_CLEANINGS_MAX 16u
+
+struct oc_kv_kept {
+    uint32_t page, pages;
+};
+
+struct oc_kv_cleaning {
+    uint64_t segment_id, data_bytes;
+    struct oc_kv_kept *kept; /* the live blocks, by page */
+    size_t kept_count;
+    bool failed; /* set by the driver */
+};
+
+struct oc_kv_cleanings {
+    struct oc_kv_cleaning items[OC_KV_CLEANINGS_MAX];
+    size_t count;
+};
+
+/* Takes some of the segments that are due. The volume must have no write under way, and the driver
+ * cleans before it makes the next one. */
+void oc_kv_cleanings_plan(struct oc_kv_volume *v, struct oc_kv_cleanings *ret);
+/* A segment whose cleaning has failed loses its entries, so that its files are deleted. */
+void oc_kv_cleanings_commit(struct oc_kv_ssd_index *x, struct oc_kv_volume *v,
+                            struct oc_kv_cleanings *c);
+
+struct oc_kv_byte_range {
+    uint64_t offset, bytes;
+};
+
+/* For any thread: the next range of the data file that no live block has. Start with *at = 0. False
+ * at the end. */
+bool oc_kv_cleaning_next_hole(const struct oc_kv_cleaning *c, size_t *at,
+                              struct oc_kv_byte_range *ret);
+/* For any thread: erases the other blocks from the segment's index, and zeroes what follows a
+ * damaged frame. Returns the part that has changed. */
+struct oc_kv_byte_range oc_kv_cleaning_edit_index(const struct oc_kv_cleaning *c, uint8_t *index,
+                                                  size_t len);
+
+#endif
