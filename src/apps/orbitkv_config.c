@@ -520,6 +520,7 @@ static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
         .pool = {v->pool_size, v->use_hugepages, !v->disable_numa},
         .devices = {v->devices.items, v->devices.count},
         .gpu = {(unsigned)v->gpu_threads, v->disable_gpu_batch},
+        .max_age_s = (uint32_t)v->max_age_s,
         .copy_threads = (unsigned)v->copy_threads,
         .transfer_threads = (unsigned)v->transfer_threads,
         .unverified_percent = (unsigned)(100 - v->verify_percent),

@@ -17,6 +17,10 @@
       "Allocate the pool from reserved huge pages (vm.nr_hugepages).")                             \
     X(BOOL, disable_numa, "disable-numa-affinity", "false",                                        \
       "Do not interleave the pool across NUMA nodes.")                                             \
+    X(INT64, max_age_s, "max-age", "0",                                                            \
+      "Erase a block from the pool and every tier when no engine has saved or loaded it for this " \
+      "long, such as 12h or 30d. 0 means never. Give every manager the same value.",               \
+      .min = 0, .max = 3650 * 86400, .seconds = true, .arg = "DURATION")                           \
     X(BOOL, blockwise, "blockwise-alloc", "true", "Blocks are always allocated one by one.",       \
       .hidden = true)                                                                              \
     X(LIST, ssd_paths, "ssd-cache-path", "",                                                       \

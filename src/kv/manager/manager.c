@@ -7,6 +7,7 @@
 #include <stdlib.h>
 
 #include "base/log.h"
+#include "core/kv/block/expiry.h"
 #include "io/host/cpus.h"
 #include "io/host/process.h"
 #include "kv/manager/handoff.h"
@@ -376,6 +377,7 @@ static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *e
     c->store = oc_kv_store_new(
         &(struct oc_kv_store_config){.capacity_bytes = m->pool.bytes,
                                      .seed = oc_random_seed(),
+                                     .max_age_s = m->cfg.max_age_s,
                                      .spans_hosts = m->cfg.members.etcd_endpoint_count > 0 ||
                                                     m->cfg.shared.client.addr_count > 0,
                                      .move = move_in_pool,
@@ -383,6 +385,7 @@ static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *e
     if (c->store == NULL) {
         return no_memory(err);
     }
+    oc_kv_store_set_time(c->store, oc_clock_now(oc_clock_real()).wall_ns);
     m->engines.tenants = m->cfg.tenants;
     for (size_t i = 1; i <= m->cfg.tenants.others; i++) {
         oc_kv_store_add_share(c->store, m->cfg.tenants.items[i].quota_bytes);

@@ -26,6 +26,7 @@ struct oc_kv_manager_config {
     struct oc_kv_gpu_names devices;
     struct oc_kv_gpu_config gpu;
     unsigned copy_threads, transfer_threads; /* 0: by the usable CPUs */
+    uint32_t max_age_s;                      /* 0: none */
     unsigned unverified_percent;             /* of the blocks that are restored from the pool */
     struct oc_kv_ssd_config ssd;
     struct oc_kv_shared_config shared; /* the manager fills in the lanes */

@@ -27,7 +27,8 @@ static void on_put(struct oc_kv_shared_call *call) {
 }
 
 void oc_kv_shared_put_layout(struct oc_kv_shared *s, struct oc_kv_namespace *ns, uint64_t now_ns) {
-    const struct ocache_options opt = {.deadline_ms = OC_KV_BACKGROUND_MS};
+    const struct ocache_options opt = {.deadline_ms = OC_KV_BACKGROUND_MS,
+                                       .ttl_s = oc_kv_store_max_age_s(s->store)};
     size_t len = oc_kv_layout_bytes(ns->slot_count);
     struct layout_put *p = now_ns >= ns->layout_due_ns ? malloc(sizeof *p + len) : NULL;
     struct oc_kv_object_key key;

@@ -70,6 +70,11 @@ static inline bool oc_kv_shared_readable(const struct oc_kv_shared *s) {
     return !s->withheld && oc_kv_shared_usable(s);
 }
 
+/* ---- aging.c ---- */
+
+/* Starts the next call that gives older objects a TTL, if one is due. */
+void oc_kv_shared_age(struct oc_kv_shared *s, uint64_t now_ns);
+
 /* ---- layout.c ---- */
 
 /* Does nothing if it was put lately. The tier must have a link. */

@@ -283,6 +283,7 @@ static void on_work(struct oc_timer *timer) {
     }
     oc_kv_shared_watch(s, now_ns);
     oc_kv_shared_purge(s, now_ns);
+    oc_kv_shared_age(s, now_ns);
     oc_kv_shared_write(s);
     bool busy = s->phase == OC_KV_SHARED_FLUSHING || oc_kv_shared_pending(s) + s->fetch_count > 0;
     uint64_t idle_ns = s->poll_ns > now_ns ? s->poll_ns - now_ns : OC_KV_ROOT_POLL_NS;

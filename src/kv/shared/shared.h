@@ -25,6 +25,13 @@ struct oc_kv_shared_config {
     size_t backlog_blocks;
 };
 
+struct oc_kv_aging {
+    enum { OC_KV_AGING_LOCKS, OC_KV_AGING_LOCKS_AGAIN, OC_KV_AGING_WALKS, OC_KV_AGING_DONE } step;
+    bool is_calling;
+    struct oc_kv_object_key cursor;
+    struct oc_kv_pause pause;
+};
+
 struct oc_kv_shared {
     struct oc_kv_tier tier;
     struct oc_kv_shared_config cfg;
@@ -58,6 +65,8 @@ struct oc_kv_shared {
     uint64_t poll_ns;
     bool outage;                             /* it has been logged */
     struct oc_error read_error, write_error; /* the last ones; code 0 after a success */
+
+    struct oc_kv_aging aging;
 
     /* layout.c */
     struct oc_list layout_reads;

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "base/log.h"
+#include "base/minmax.h"
 #include "kv/shared/survey.h"
 
 #define WRITES_MAX 16u
@@ -21,9 +22,20 @@ struct write {
     struct oc_kv_roster roster;
     uint8_t *buffer;
     uint64_t bytes;
+    int64_t expires_s;            /* with a maximum age: when its oldest block does */
     uint64_t purge_version;       /* at its start */
     struct oc_kv_block *blocks[]; /* referenced until they are copied */
 };
+
+/* On any thread. 0 is the object cache's default. */
+static int64_t ttl_of(const struct write *w) {
+    int64_t now_s = (int64_t)(oc_clock_now(oc_clock_real()).wall_ns / OC_NS_PER_S);
+
+    if (w->expires_s == 0) {
+        return 0;
+    }
+    return w->expires_s > now_s ? w->expires_s - now_s : 1;
+}
 
 static void note_result(struct oc_kv_shared *s, const struct oc_error *err) {
     if (err->code == OC_E_CANCELLED) {
@@ -191,6 +203,7 @@ static void on_pack_put(void *call, const struct ocache_result *result) {
     const struct oc_kv_roster *r = &w->roster;
     uint8_t values[OC_KV_PACK_BLOCKS][OC_KV_LOCATOR_BYTES];
     struct ocache_change changes[OC_KV_PACK_BLOCKS];
+    int64_t ttl_s = ttl_of(w);
 
     if (result->code != OCACHE_OK) {
         oc_kv_shared_call_end(call, result);
@@ -200,8 +213,11 @@ static void on_pack_put(void *call, const struct ocache_result *result) {
         const struct oc_span key = oc_kv_roster_key(r, i);
 
         oc_kv_locator_encode(&r->items[i].locator, key, values[i]);
-        changes[i] = (struct ocache_change){
-            .key = key.p, .key_len = key.len, .value = values[i], .value_len = sizeof values[i]};
+        changes[i] = (struct ocache_change){.key = key.p,
+                                            .key_len = key.len,
+                                            .value = values[i],
+                                            .value_len = sizeof values[i],
+                                            .ttl_s = ttl_s};
     }
     const struct ocache_options opt = {.deadline_ms = OC_KV_BACKGROUND_MS};
     oc_kv_shared_call_sent(call, ocache_apply_batch_async(w->call.link->small, changes, r->count,
@@ -232,7 +248,7 @@ static void on_copied(struct oc_job *job) {
         write_end(w, false);
         return;
     }
-    const struct ocache_options opt = {.deadline_ms = OC_KV_BACKGROUND_MS};
+    const struct ocache_options opt = {.deadline_ms = OC_KV_BACKGROUND_MS, .ttl_s = ttl_of(w)};
     oc_kv_pack_key(key, w->roster.items[0].locator.pack);
     oc_kv_shared_call_begin(s, &w->call, OC_KV_SHARED_WRITE, on_written);
     oc_kv_shared_call_sent(&w->call,
@@ -244,7 +260,7 @@ static void on_copied(struct oc_job *job) {
 /* NULL without memory. */
 static struct write *write_new(struct oc_kv_shared *s, struct oc_kv_block **blocks, size_t count) {
     struct write *w = calloc(1, sizeof *w + count * sizeof(void *));
-    uint64_t pack = 0;
+    uint64_t pack = 0, oldest_s = UINT32_MAX;
 
     if (w == NULL) {
         return NULL;
@@ -266,6 +282,10 @@ static struct write *write_new(struct oc_kv_shared *s, struct oc_kv_block **bloc
         w->roster.items[i].locator =
             (struct oc_kv_locator){pack, oc_kv_block_checksum(blocks[i]), (uint16_t)i};
         oc_kv_block_ref(s->store, blocks[i]);
+        oldest_s = oc_min(oldest_s, oc_kv_block_used_s(blocks[i]));
+    }
+    if (oc_kv_store_max_age_s(s->store) > 0) {
+        w->expires_s = (int64_t)(oldest_s + oc_kv_store_max_age_s(s->store));
     }
     return w;
 }

@@ -75,13 +75,15 @@ static void add_segment(struct oc_kv_path *p, struct oc_kv_found_segment *found)
     p->volume.next_id = found->id + 1;
     if (found->exists &&
         oc_kv_volume_recover(&p->ssd->index, &p->volume, found->id, found->data_bytes,
-                             found->index_bytes, oc_span(found->index, found->index_len)) != 0) {
+                             found->index_bytes, oc_span(found->index, found->index_len),
+                             oc_span(found->times, found->times_len)) != 0) {
         found->is_damaged = true;
     }
     if (found->is_damaged) {
         p->damaged++;
     }
     free(OC_TAKE(found->index));
+    free(OC_TAKE(found->times));
 }
 
 static void report_opened(struct oc_kv_path *p, uint64_t room_bytes) {

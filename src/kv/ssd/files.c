@@ -23,6 +23,7 @@
 #define PREFIX    "orbitkv-"
 #define BLOCKS    ".blocks"
 #define INDEX     ".index"
+#define TIMES     ".times"
 /* Also more than the state of any version. */
 #define FILE_BYTES_MAX OC_KV_INDEX_BYTES_MAX
 /* Of the file system, this part stays free, up to the limit. */
@@ -172,7 +173,8 @@ static bool parse_name(const char *text, const char *suffix, uint64_t *ret_id) {
 static int is_ours(const struct dirent *entry) {
     uint64_t id;
 
-    return parse_name(entry->d_name, BLOCKS, &id) || parse_name(entry->d_name, INDEX, &id);
+    return parse_name(entry->d_name, BLOCKS, &id) || parse_name(entry->d_name, INDEX, &id) ||
+           parse_name(entry->d_name, TIMES, &id);
 }
 
 /* Anything but a regular file counts as missing. */
@@ -192,6 +194,12 @@ void oc_kv_files_load(const struct oc_kv_files *f, uint64_t id, struct oc_kv_fou
                   file_size(f, id, INDEX, &ret->index_bytes);
     if (ret->exists) {
         ret->is_damaged = read_file(f, name_of(id, INDEX).text, &ret->index, &ret->index_len) != 0;
+        int errnum =
+            f->has_times ? read_file(f, name_of(id, TIMES).text, &ret->times, &ret->times_len) : 0;
+        if (errnum != 0 && errnum != ENOENT) { /* its blocks may be of any age */
+            ret->is_damaged = true;
+            ret->index_len = 0;
+        }
     } else {
         oc_kv_files_delete(f, id);
         ret->is_damaged = !f->has_state; /* a crash can leave one file without the other */
@@ -282,7 +290,7 @@ int oc_kv_files_delete_state(const struct oc_kv_files *f) {
 
 void oc_kv_files_delete(const struct oc_kv_files *f, uint64_t segment_id) {
     OC_DEVICE_CALL();
-    static const char *const suffixes[] = {INDEX, BLOCKS};
+    static const char *const suffixes[] = {INDEX, BLOCKS, TIMES};
     uint64_t bytes;
 
     for (size_t i = 0; i < OC_ARRAY_LEN(suffixes); i++) {
@@ -319,24 +327,39 @@ static int erase_blocks(struct oc_kv_files *f, const struct oc_kv_cleaning *c) {
     return errnum;
 }
 
-/* The index comes last, because a start takes an erased row as proof that its block is gone. */
+static int write_part(const struct oc_kv_files *f, struct name name, int flags,
+                      struct oc_span bytes, uint64_t offset) {
+    OC_CLEANUP(close_file) int fd = open_file(f, name.text, O_WRONLY | flags);
+
+    return fd < 0 ? errno : write_all(fd, bytes, offset);
+}
+
+/* The index follows the blocks, because a start takes an erased row as proof that its block is
+ * gone. */
 int oc_kv_files_clean(struct oc_kv_files *f, const struct oc_kv_cleaning *c) {
     OC_DEVICE_CALL();
     const struct name name = name_of(c->segment_id, INDEX);
     OC_CLEANUP(oc_free_ptr) uint8_t *index = NULL;
+    OC_CLEANUP(oc_free_ptr) uint8_t *times = NULL;
     size_t len;
-    int errnum = erase_blocks(f, c);
+    int errnum = c->has_remains ? erase_blocks(f, c) : 0;
 
     if (errnum != 0 || (errnum = read_file(f, name.text, &index, &len)) != 0) {
         return errnum;
     }
-    const struct oc_kv_byte_range changed = oc_kv_cleaning_edit_index(c, index, len);
-    if (changed.bytes == 0) {
-        return 0;
+    if (c->has_times && (times = calloc(c->rows + 1, sizeof(uint32_t))) == NULL) {
+        return ENOMEM;
     }
-    OC_CLEANUP(close_file) int fd = open_file(f, name.text, O_WRONLY);
-    return fd < 0 ? errno
-                  : write_all(fd, oc_span(index + changed.offset, changed.bytes), changed.offset);
+    const struct oc_kv_byte_range changed = oc_kv_cleaning_edit_index(c, index, len, times);
+    if (changed.bytes > 0) {
+        errnum =
+            write_part(f, name, 0, oc_span(index + changed.offset, changed.bytes), changed.offset);
+    }
+    if (errnum == 0 && c->has_times) {
+        errnum = write_part(f, name_of(c->segment_id, TIMES), O_CREAT,
+                            oc_span(times, c->rows * sizeof(uint32_t)), 0);
+    }
+    return errnum;
 }
 
 static int append_blocks(struct oc_kv_files *f, const struct oc_kv_write *w, uint8_t *pool,
@@ -373,11 +396,15 @@ int oc_kv_files_append(struct oc_kv_files *f, const struct oc_kv_write *w, uint8
     if (errnum != 0 || (errnum = append_blocks(f, w, pool, flags, ring)) != 0) {
         return errnum;
     }
-    OC_CLEANUP(close_file) int fd = open_file(f, name_of(w->segment_id, INDEX).text, flags);
-    if (fd < 0) {
-        return errno;
+    /* Before the frame, or a crash could leave blocks of unknown age. */
+    if (w->has_times) {
+        errnum = write_part(f, name_of(w->segment_id, TIMES), O_CREAT,
+                            oc_span(w->times, w->count * sizeof *w->times),
+                            w->first_row * sizeof *w->times);
     }
-    return write_all(fd, oc_span(w->frame, w->index_bytes), w->index_offset);
+    return errnum != 0 ? errnum
+                       : write_part(f, name_of(w->segment_id, INDEX), flags,
+                                    oc_span(w->frame, w->index_bytes), w->index_offset);
 }
 
 void oc_kv_files_read(struct oc_kv_files *f, uint64_t segment_id, struct oc_kv_io *io,

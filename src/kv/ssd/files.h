@@ -1,6 +1,6 @@
-/* The files of one SSD directory: orbitkv.state, and orbitkv-ID.blocks and orbitkv-ID.index for
- * each segment. No other name is opened or deleted. Every call blocks. Those that return an int
- * without an oc_error return 0 or an errno. */
+/* The files of one SSD directory: orbitkv.state, and orbitkv-ID.blocks, orbitkv-ID.index and
+ * perhaps orbitkv-ID.times for each segment. No other name is opened or deleted. Every call blocks.
+ * Those that return an int without an oc_error return 0 or an errno. */
 #ifndef OC_KV_SSD_FILES_H
 #define OC_KV_SSD_FILES_H
 
@@ -16,6 +16,7 @@ struct oc_kv_files {
     _Atomic bool buffered;     /* the file system has refused O_DIRECT */
     _Atomic uint64_t progress; /* reads and writes of payload that have ended */
     unsigned free_percent;     /* of the file system, which stays free; the owner sets it */
+    bool has_times;            /* likewise */
     int errnum;                /* why the directory cannot be used, or 0 */
     bool has_state;            /* at start */
 };
@@ -36,8 +37,8 @@ int oc_kv_files_list(struct oc_kv_files *f, struct oc_kv_segment_ids *ret, struc
 
 struct oc_kv_found_segment {
     uint64_t id, data_bytes, index_bytes;
-    uint8_t *index; /* what could be read of it; to be freed */
-    size_t index_len;
+    uint8_t *index, *times; /* what could be read of them; to be freed */
+    size_t index_len, times_len;
     bool exists, is_damaged;
 };
 /* Deletes a segment that lacks a file. Without a state it deletes any, since it may have been

@@ -8,6 +8,7 @@
 
 #include "base/log.h"
 #include "base/minmax.h"
+#include "core/kv/block/expiry.h"
 #include "core/kv/request/fill.h"
 #include "kv/ssd/path.h"
 
@@ -396,6 +397,7 @@ static bool add_read(struct read_run *run, struct oc_kv_arrival *a, struct oc_kv
     if (!oc_kv_arrival_allocate(a, oc_kv_entry_hash(e), effort)) {
         return false;
     }
+    oc_kv_block_set_used_s(a->block, oc_kv_entry_used_s(e));
     if (batch == NULL || !batch_takes(batch, e)) {
         if (batch != NULL) {
             dispatch(batch->path); /* the disk works while the rest is allocated */

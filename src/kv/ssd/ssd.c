@@ -221,7 +221,7 @@ static void on_written(struct oc_job *job) {
 static void start_write(struct oc_kv_path *p, uint64_t now_ns) {
     struct oc_kv_store *store = p->ssd->store;
 
-    oc_kv_cleanings_plan(&p->volume, &p->cleanings);
+    oc_kv_cleanings_plan(&p->ssd->index, &p->volume, &p->cleanings);
     bool planned =
         oc_kv_write_plan(&p->ssd->index, &p->volume, p->ssd->cfg.write_batch_bytes, &p->write);
 
@@ -252,6 +252,7 @@ static void on_work(struct oc_timer *timer) {
     size_t paused = 0, limited = 0, writing = 0, first = ssd->next_path;
     bool sweeping = oc_kv_ssd_sweep(&ssd->index);
 
+    oc_kv_cleanings_review(&ssd->index, false);
     for (struct oc_kv_path *p = ssd->paths; p < ssd->paths + ssd->path_count; p++) {
         p->volume.paused = now_ns < p->resume_ns || (ssd->stop_ns != 0 && now_ns > ssd->stop_ns);
         if (p->volume.paused) {
@@ -410,6 +411,7 @@ int oc_kv_ssd_open(struct oc_kv_ssd *ssd, const struct oc_kv_ssd_config *cfg,
         oc_list_init(&p->batches);
         p->capacity_bytes = cfg->capacity_bytes / count;
         oc_kv_volume_init(&ssd->index, &p->volume, p->capacity_bytes);
+        p->files.has_times = oc_kv_store_max_age_s(store) > 0;
         p->files.free_percent = cfg->free_percent;
         r = open_path(p, cfg->paths[i], err);
         ssd->cfg.write_batch_bytes =
@@ -436,6 +438,7 @@ void oc_kv_ssd_stop(struct oc_kv_ssd *ssd, void (*stopped)(void *arg), void *arg
     ssd->stop_ns = oc_mono_ns() + STOP_FLUSH_NS;
     ssd->stopped = stopped;
     ssd->stopped_arg = arg;
+    oc_kv_cleanings_review(&ssd->index, true);
     for (size_t i = 0; i < ssd->path_count; i++) {
         ssd->paths[i].check_ns = 0;
         oc_kv_path_give_up(&ssd->paths[i]);

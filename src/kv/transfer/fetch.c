@@ -2,6 +2,7 @@
 #include <stdlib.h>
 
 #include "base/log.h"
+#include "core/kv/block/expiry.h"
 #include "kv/transfer/fetch_int.h"
 #include "proto/orbitkv_transfer.pb-c.h"
 
@@ -367,6 +368,7 @@ static void start_read(struct oc_kv_fetch *f) {
         for (size_t slot = 0; slot < slots; slot++) {
             oc_kv_block_set_crc(b, slot, f->checksums[f->read.count * slots + slot]);
         }
+        oc_kv_block_set_idle_s(b, f->checksums[f->granted * slots + f->read.count]);
         f->read.blocks[f->read.count++] = b;
     }
     /* The source revokes a grant that is not read. Another fetch brings the rest. */
@@ -460,8 +462,12 @@ static void on_authorized(void *arg, int code, const ProtobufCMessage *message) 
 
     f->grant_ns = now_ns(f) - f->stage_ns;
     oc_speed_granted(&f->peer->speed, now_ns(f) - f->call_ns);
-    if ((f->checksums = malloc(bytes)) != NULL) {
+    if ((f->checksums = calloc(reply->n_checksums + reply->blocks, sizeof(uint32_t))) != NULL) {
         memcpy(f->checksums, reply->checksums, bytes);
+        if (reply->n_idle_s == reply->blocks) { /* otherwise they age from now */
+            memcpy(f->checksums + reply->n_checksums, reply->idle_s,
+                   reply->blocks * sizeof(uint32_t));
+        }
         f->granted = reply->blocks;
     }
     start_read(f);

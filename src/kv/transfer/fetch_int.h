@@ -38,7 +38,7 @@ struct oc_kv_fetch {
     struct oc_kv_referral referral;
     /* From the grant until the read, while it makes room: */
     size_t granted;
-    uint32_t *checksums;
+    uint32_t *checksums; /* of each slot of each block, and then each block's seconds idle */
     struct oc_kv_effort effort;
     struct oc_kv_wait pause;
     struct oc_kv_read read;

@@ -9,6 +9,7 @@
 #include "base/minmax.h"
 #include "base/plant.h"
 #include "core/kv/block/copies.h"
+#include "core/kv/block/expiry.h"
 #include "kv/transfer/fetch.h"
 #include "proto/orbitkv_transfer.pb-c.h"
 
@@ -209,6 +210,7 @@ static void grant(struct oc_call *call, struct oc_kv_source *s, const struct oc_
     const struct oc_kv_namespace *ns = blocks[0]->ns;
     int64_t bytes = (int64_t)(count * ns->block_bytes);
     uint64_t addresses[OC_TICKET_KEYS];
+    uint32_t idle_s[OC_TICKET_KEYS];
     OC_CLEANUP(oc_free_ptr) uint32_t *crcs = calloc(count * ns->slot_count, sizeof *crcs);
     struct grant *g = calloc(1, sizeof *g);
 
@@ -239,6 +241,7 @@ static void grant(struct oc_call *call, struct oc_kv_source *s, const struct oc_
         }
         memcpy(crcs + i * ns->slot_count, blocks[i]->crcs, ns->slot_count * sizeof *crcs);
         addresses[i] = s->transfer->transports[transport]->base + blocks[i]->extent.offset;
+        idle_s[i] = oc_kv_block_idle_s(blocks[i]);
     }
     oc_windows_hold(&s->windows, ticket, &g->hold, count * blocks[0]->extent.bytes);
     g->hold.transport = transport;
@@ -259,6 +262,8 @@ static void grant(struct oc_call *call, struct oc_kv_source *s, const struct oc_
     reply.block_bytes = ns->block_bytes;
     reply.n_checksums = count * ns->slot_count;
     reply.checksums = crcs;
+    reply.n_idle_s = oc_kv_store_max_age_s(g->store) > 0 ? count : 0;
+    reply.idle_s = idle_s;
     oc_kv_reply(call, &reply.base);
 }
 

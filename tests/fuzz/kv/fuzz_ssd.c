@@ -41,8 +41,8 @@ static void clean(struct oc_span index) {
         kept[i] = (struct oc_kv_kept){.page = 2 * i, .pages = 1};
     }
     struct oc_span edited = oc_span(memcpy(copy, index.p, index.len), index.len);
-    (void)oc_kv_cleaning_edit_index(&c, copy, index.len); /* it may change anything */
-    OC_CHECK(oc_kv_cleaning_edit_index(&c, copy, index.len).bytes == 0);
+    (void)oc_kv_cleaning_edit_index(&c, copy, index.len, NULL); /* it may change anything */
+    OC_CHECK(oc_kv_cleaning_edit_index(&c, copy, index.len, NULL).bytes == 0);
     while (oc_kv_frame_parse(&index, 0, &frame) == 0) {
         OC_CHECK(oc_kv_frame_parse(&edited, 0, &frame) == 0);
     }
@@ -57,7 +57,8 @@ static void recover(struct oc_span index) {
     oc_kv_ssd_index_init(&ssd, &store);
     oc_kv_ssd_index_enable(&ssd, OC_KV_WRITE_ALL);
     oc_kv_volume_init(&ssd, &volume, DATA_BYTES);
-    (void)oc_kv_volume_recover(&ssd, &volume, 0, DATA_BYTES, index.len, index); /* may fail */
+    (void)oc_kv_volume_recover(&ssd, &volume, 0, DATA_BYTES, index.len, index,
+                               OC_SPAN_EMPTY); /* may fail */
     oc_kv_ssd_announce(&ssd);
     while (oc_kv_gc_step(&store) != OC_KV_NO_GC) {
     }

@@ -1,6 +1,11 @@
 """Blocks that must be gone have left the SSDs' files and the shared tier."""
 
+import os
 import shutil
+import struct
+import subprocess
+import time
+from pathlib import Path
 
 import pytest
 from kvharness import hashes, payload, wait_for
@@ -8,6 +13,8 @@ from kvpeers import PATIENT, restored, wait_members
 from kvshared import Node, shared, wait_written
 from kvssd import empty_pool, ssd, wait_idle
 from test_drop import namespaces
+
+import orbitkv
 
 BLOCK = 8192
 ON_SSD = "orbitkv_ssd_resident_blocks"
@@ -155,3 +162,101 @@ def test_a_drop_deletes_its_objects_from_the_shared_tier(kv):
     assert manager.post("/cache/drop?namespace=all")[0] == 200
     assert manager.stop() == 0
     assert node.keys() == ["orbitkv/root", "orbitkv/v1/0-not-ours"]
+
+
+class WallClock:
+    """Sets the wall clock of the managers that have `env` ahead, through a preloaded library."""
+
+    def __init__(self, kv):
+        library, self._path = kv.directory / "wall_clock.so", kv.directory / "wall_clock"
+        source = Path(__file__).parents[1] / "wall_clock.c"
+        subprocess.run(
+            ["cc", "-D_GNU_SOURCE", "-shared", "-fPIC", "-o", library, source], check=True
+        )
+        self._path.write_bytes(bytes(8))
+        options = os.environ.get("ASAN_OPTIONS", "") + ":verify_asan_link_order=0"
+        self.env = {"LD_PRELOAD": str(library), "WALL_CLOCK": str(self._path)}
+        self.env["ASAN_OPTIONS"] = options
+
+    def set_hour(self, hour):
+        with self._path.open("r+b") as file:
+            file.write(struct.pack("=q", hour * 3600))
+        time.sleep(0.6)  # A manager reads it four times a second.
+
+
+def test_an_idle_manager_erases_what_no_engine_has_used_for_the_maximum_age(kv, disk):
+    clock = WallClock(kv)
+    manager = kv.manager(*ssd(disk), "--max-age=10h", env=clock.env)
+    idle, loaded, saved, pinned = (Prompt("model", seed) for seed in range(4))
+    interleave(manager, idle, loaded, saved, pinned)
+    empty_pool(manager)
+    clock.set_hour(6)
+    assert loaded.is_served(manager)
+    saved.save(manager)
+    assert idle.of(manager).lookup(idle.keys) == 8
+    assert retain(manager, pinned) == 8
+    clock.set_hour(11)
+    wait_for(lambda: idle.traces(disk) + pinned.traces(disk) == 0, "the erasure")
+    assert manager.metric("orbitkv_cache_expired_blocks_total") == 16
+    assert manager.metric("orbitkv_cache_resident_blocks") == manager.metric(ON_SSD) == 16
+
+    for hour, blocks in ((15, 16), (17, 0)):
+        assert manager.stop() == 0
+        clock.set_hour(hour)
+        assert manager.start().metric(ON_SSD) == blocks
+    wait_for(lambda: loaded.traces(disk) + saved.traces(disk) == 0, "the erasure")
+    assert_undamaged(manager)
+
+
+def retain(manager, prompt):
+    cache = manager.connect()
+    keys = orbitkv.Keys(cache.namespace(prompt.model, BLOCK), prompt.keys)
+    return cache.start_retain("pin", [keys], 3600).wait()
+
+
+def test_blocks_without_a_time_age_from_the_first_start_with_a_maximum_age(kv, disk):
+    clock, prompt = WallClock(kv), Prompt("model", 0)
+    manager = kv.manager(*ssd(disk))
+    prompt.save(manager)
+    assert manager.stop() == 0
+    assert not any(disk.glob("*.times"))
+    manager = kv.manager(*ssd(disk), "--max-age=10h", env=clock.env, start=False)
+    for hour, blocks in ((100, 8), (109, 8), (111, 0)):
+        clock.set_hour(hour)
+        assert manager.start().metric(ON_SSD) == blocks
+        manager.wait_metric("orbitkv_ssd_erase_pending", 0)
+        manager.kill()
+    manager.start()
+    wait_for(lambda: prompt.traces(disk) == 0, "the erasure")
+
+
+def test_migration_makes_no_block_younger(kv, disk):
+    etcd, clock = kv.etcd(), WallClock(kv)
+    flags = [*PATIENT, "--max-age=10h"]
+    a = kv.member(etcd, "a", "b", *flags, env=clock.env)
+    b = kv.member(etcd, "b", "b", *ssd(disk), *flags, env=clock.env)
+    wait_members(a, b)
+    old, young = Prompt("model", 0), Prompt("model", 1)
+    old.save(a)
+    clock.set_hour(6)
+    young.save(a)
+    assert a.stop() == 0
+    b.wait_metric(ON_SSD, 16)
+    assert b.metric("orbitkv_pooling_received_bytes_total") == 16 * BLOCK
+    clock.set_hour(11)
+    wait_for(lambda: old.traces(disk) == 0, "the erasure")
+    assert b.metric("orbitkv_cache_resident_blocks") == 8 and young.is_served(b)
+
+
+def test_the_shared_tier_loses_new_and_older_objects_at_the_maximum_age(kv):
+    node = Node(kv, "objects").start()
+    before, after = Prompt("model", 0), Prompt("model", 1)
+    manager = kv.manager(*shared(node))
+    before.save(manager)
+    assert manager.stop() == 0
+    assert len(before.objects(node)) == 8
+    manager = kv.manager(*shared(node), "--max-age=4s")
+    after.save(manager)
+    wait_written(manager)
+    assert manager.metric("orbitkv_shared_write_bytes_total") == 8 * BLOCK
+    wait_for(lambda: node.keys() == ["orbitkv/root"], "the objects to expire")

@@ -83,9 +83,9 @@ static void start(void) {
         oc_kv_volume_init(&w.ssd, &d->volume, w.disk_pages * PAGE);
         for (struct file *f = d->files; f < d->files + FILES; f++) {
             assert_true(!f->exists ||
-                        oc_kv_volume_recover(&w.ssd, &d->volume, (uint64_t)(f - d->files),
-                                             f->data_bytes, f->index_bytes,
-                                             oc_span(f->index, f->index_bytes)) == 0);
+                        oc_kv_volume_recover(
+                            &w.ssd, &d->volume, (uint64_t)(f - d->files), f->data_bytes,
+                            f->index_bytes, oc_span(f->index, f->index_bytes), OC_SPAN_EMPTY) == 0);
         }
     }
     oc_kv_ssd_announce(&w.ssd);

@@ -87,7 +87,8 @@ static void start(const struct oc_kv_epochs *epochs) {
             assert_true(next == NULL ||
                         oc_kv_volume_recover(&world.ssd, &world.volumes[v], next->id,
                                              next->data_bytes, next->index_bytes,
-                                             oc_span(next->index, next->index_bytes)) == 0);
+                                             oc_span(next->index, next->index_bytes),
+                                             OC_SPAN_EMPTY) == 0);
         }
     }
     memset(world.sequences, 0, sizeof world.sequences);

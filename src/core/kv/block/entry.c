@@ -54,7 +54,7 @@ struct oc_kv_entry *oc_kv_entry_find(const struct oc_kv_store *s, const struct o
 
 struct oc_kv_entry *oc_kv_entry_new(struct oc_kv_store *s, struct oc_kv_namespace *ns,
                                     struct oc_span hash, uint64_t parent, uint64_t checksum) {
-    struct oc_kv_entry *e = malloc(sizeof *e + hash.len);
+    struct oc_kv_entry *e = malloc(sizeof *e + hash.len + oc_kv_time_bytes(s));
 
     OC_CHECK(ns->refs > 0);
     if (e == NULL) {
@@ -67,6 +67,7 @@ struct oc_kv_entry *oc_kv_entry_new(struct oc_kv_store *s, struct oc_kv_namespac
                               .checksum = checksum,
                               .hash_len = (uint8_t)hash.len};
     memcpy(e->hash, hash.p, hash.len);
+    memset(e->hash + hash.len, 0, oc_kv_time_bytes(s));
     if (!oc_kv_reach_add(s, &s->ssd.tree, &e->node)) {
         free(e);
         return NULL;
@@ -135,6 +136,7 @@ void oc_kv_entry_place(struct oc_kv_entry *e, struct oc_kv_entry_group *g, uint3
     }
     e->group = g;
     e->page = page;
+    oc_kv_entry_set_used_s(e, oc_kv_entry_used_s(e)); /* a running pass may miss it now */
     oc_list_push_back(&g->entries, &e->link);
 }
 
@@ -153,6 +155,7 @@ void oc_kv_entry_back(struct oc_kv_entry *e, struct oc_kv_block *b) {
     e->node.moving = b->node.moving;
     e->sequence = b->sequence;
     e->junction = b->junction;
+    oc_kv_copies_share_time(b, e);
     oc_kv_block_set_backed(b, true);
     if (e->node.lost) {
         oc_kv_gc_request(b->ns->store, OC_KV_MAY_BE_LOST);

@@ -20,6 +20,7 @@ struct oc_kv_store;
 struct oc_kv_entry_group {
     struct oc_list link, entries;
     const bool *stalled; /* while this is true, they count as absent */
+    bool has_new_uses;   /* the store sets it when an entry's time changes; see expiry.h */
 };
 
 /* A block's copy on SSD. */
@@ -33,7 +34,7 @@ struct oc_kv_entry {
     bool junction;  /* as in a block */
     bool recovered; /* found in a file at the start, and not saved again since */
     uint8_t hash_len;
-    uint8_t hash[];
+    uint8_t hash[]; /* a time may follow */
 };
 
 static inline uint64_t oc_kv_page_round(uint64_t bytes) {
@@ -61,7 +62,8 @@ bool oc_kv_entry_is_withheld(const struct oc_kv_entry *e);
 /* From now on, surplus entries are evicted by their age, and not first. */
 void oc_kv_store_spare_surplus_entries(struct oc_kv_store *s);
 
-/* An entry without a group. NULL without memory, or if its code is taken. */
+/* An entry without a group, whose time the caller sets. NULL without memory, or if its code is
+ * taken. */
 struct oc_kv_entry *oc_kv_entry_new(struct oc_kv_store *s, struct oc_kv_namespace *ns,
                                     struct oc_span hash, uint64_t parent, uint64_t checksum);
 /* Gives it its first group, or another. `backward`: scans pass that one before its present one. A

@@ -14,6 +14,7 @@ enum oc_kv_removal {
     OC_KV_REMOVE_CLEARED,    /* an operator asked, or the manager stops */
     OC_KV_REMOVE_DAMAGED,    /* it, or a block before it, has failed its checksum */
     OC_KV_REMOVE_DROPPED,    /* with its namespace */
+    OC_KV_REMOVE_EXPIRED,    /* it has reached the maximum age */
     OC_KV_REMOVE_INCOMPLETE, /* its other slots did not come, or a whole block replaces it */
 };
 

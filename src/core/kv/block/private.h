@@ -3,6 +3,7 @@
 #define OC_CORE_KV_BLOCK_PRIVATE_H
 
 #include "core/kv/block/earlier.h"
+#include "core/kv/block/expiry.h"
 
 struct oc_kv_gc {
     enum oc_kv_gc_cause running, due;
@@ -31,6 +32,14 @@ struct oc_kv_store {
         uint64_t ticks; /* since the last sweep */
         struct oc_kv_scan scan;
     } ages;
+    struct {
+        uint32_t max_age_s, now_s;
+        uint32_t
+            oldest_s;    /* no block's time is lower, except ahead of the scan; 0: none is known */
+        uint32_t pass_s; /* when the last pass began */
+        bool is_scanning;
+        struct oc_kv_scan scan;
+    } expiry;
     struct oc_list partials; /* oldest first */
     uint64_t align_bytes;    /* of every block's range */
     uint64_t seed;
@@ -63,6 +72,11 @@ struct oc_kv_store {
 
 int oc_kv_store_init(struct oc_kv_store *s, uint64_t capacity_bytes, uint64_t seed);
 void oc_kv_store_done(struct oc_kv_store *s);
+
+/* What a block or an entry needs for its time. */
+static inline size_t oc_kv_time_bytes(const struct oc_kv_store *s) {
+    return s->expiry.max_age_s > 0 ? sizeof(uint32_t) : 0;
+}
 
 static inline void oc_kv_store_notify(const struct oc_kv_store *s, enum oc_kv_store_event_kind kind,
                                       const struct oc_kv_store_event *e) {
@@ -97,6 +111,11 @@ bool oc_kv_room_take(struct oc_kv_store *s, uint8_t share, uint64_t bytes, enum 
 /* Call it before clocks advance. Returns by how much they may, which is less while a sweep is
  * overdue. */
 uint32_t oc_kv_store_allow_ticks(struct oc_kv_store *s, uint32_t ticks);
+
+/* ---- expiry.c ---- */
+
+/* Both get the later of their times. */
+void oc_kv_copies_share_time(struct oc_kv_block *b, struct oc_kv_entry *e);
 
 /* ---- reach.c ---- */
 

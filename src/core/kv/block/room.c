@@ -225,6 +225,7 @@ static bool move(struct room_request *rq, struct oc_kv_block *b) {
         oc_kv_block_remove(b, OC_KV_REMOVE_DROPPED); /* the sweep could miss it */
     }
     oc_kv_scans_pass_block(s, b);
+    oc_kv_block_set_used_s(b, oc_kv_block_used_s(b)); /* a running pass may miss it now */
     oc_extents_move(&s->extents, &b->extent);
     move_bytes(rq, &b->extent, from);
     if (b->state != OC_KV_PRIVATE && b->extent.offset < from) {

@@ -105,6 +105,7 @@ static void mark_sealed(struct oc_kv_store *s, struct oc_kv_block *b) {
     }
     if (e != NULL) {
         e->recovered = false; /* it has the bytes of a block that may be served */
+        oc_kv_copies_share_time(b, e);
     }
     b->state = OC_KV_SEALED;
     oc_kv_block_set_backed(b, e != NULL);
@@ -337,8 +338,9 @@ struct oc_kv_block *oc_kv_block_alloc(struct oc_kv_store *s, struct oc_kv_namesp
     OC_CHECK(hash.len > 0 && hash.len <= OC_KV_HASH_MAX);
     uint64_t bytes = oc_kv_pool_bytes(ns);
     size_t states = ns->slot_count > 1 ? ns->slot_count : 0;
-    struct oc_kv_block *b = calloc(1, offsetof(struct oc_kv_block, crcs) +
-                                          ns->slot_count * sizeof(uint32_t) + hash.len + states);
+    struct oc_kv_block *b =
+        calloc(1, offsetof(struct oc_kv_block, crcs) + ns->slot_count * sizeof(uint32_t) +
+                      hash.len + states + oc_kv_time_bytes(s));
 
     OC_CHECK(ns->refs > 0);
     ns->refs++; /* before eviction, which may take its other blocks */
@@ -363,6 +365,7 @@ struct oc_kv_block *oc_kv_block_alloc(struct oc_kv_store *s, struct oc_kv_namesp
     b->node.idle_since = s->orders[b->node.share].clock;
     oc_kv_order_recall(&s->orders[b->node.share], &b->node);
     memcpy(b->crcs + ns->slot_count, hash.p, hash.len);
+    oc_kv_block_set_used_s(b, s->expiry.now_s);
     s->stats.referenced_bytes += b->extent.bytes;
     return b;
 }
@@ -700,6 +703,7 @@ struct oc_kv_store *oc_kv_store_new(const struct oc_kv_store_config *cfg) {
         return NULL;
     }
     s->spans_hosts = cfg->spans_hosts;
+    s->expiry.max_age_s = cfg->max_age_s;
     s->on_move = cfg->move;
     s->on_move_arg = cfg->move_arg;
     return s;

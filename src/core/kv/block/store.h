@@ -86,7 +86,7 @@ struct oc_kv_block {
     bool retained : 1;  /* one of its references is that of retention.h */
     bool guessed : 1;   /* its parent is; see oc_kv_block_guess */
     bool moved_in : 1;  /* a peer has moved it here, and no engine has used it since */
-    uint32_t crcs[];    /* CRC32C of each slot. The hash and the slots' states follow. */
+    uint32_t crcs[];    /* CRC32C of each slot. The hash, the slots' states and a time follow. */
 };
 /* With one slot and a hash of 32 bytes, malloc then takes 176 bytes. The index adds up to 24. */
 static_assert(offsetof(struct oc_kv_block, crcs) + 4 + 32 <= 168, "200 bytes for each block");
@@ -129,7 +129,8 @@ enum oc_kv_claim {
 
 struct oc_kv_store_config {
     uint64_t capacity_bytes, seed;
-    bool spans_hosts; /* the beginning of a chain may be elsewhere */
+    uint32_t max_age_s; /* see expiry.h; 0: none */
+    bool spans_hosts;   /* the beginning of a chain may be elsewhere */
     /* Copies bytes within the pool; the ranges may overlap. If it is NULL, blocks are evicted where
      * they would move. */
     void (*move)(void *arg, uint64_t to, uint64_t from, uint64_t bytes);

@@ -24,7 +24,7 @@ struct oc_kv_store_stats {
     uint64_t retained_bytes;   /* the part of those that is retained */
     uint64_t insertions, evictions, evicted_bytes, moved_bytes;
     uint64_t surplus_evicted_bytes; /* a part of evicted_bytes */
-    uint64_t alloc_failures, partial_expired;
+    uint64_t alloc_failures, partial_expired, expired;
     uint64_t entries, entry_bytes, entry_evictions;
     uint64_t entry_namespaces; /* that have an entry */
 };

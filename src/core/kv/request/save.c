@@ -6,6 +6,7 @@
 
 #include "base/plant.h"
 #include "core/kv/block/copies.h"
+#include "core/kv/block/expiry.h"
 
 /* The most blocks that one hold keeps from eviction. */
 #define HOLD_BLOCKS_MAX 16384u
@@ -176,6 +177,7 @@ static bool claim_slots(struct oc_kv_save *s, struct oc_kv_item *item) {
 
     if (b->state == OC_KV_SEALED) {
         oc_kv_block_keep(b);
+        oc_kv_block_note_use(b);
         oc_kv_block_resave(b);
         return true;
     }
@@ -552,6 +554,7 @@ size_t oc_kv_save_probe(struct oc_kv_save_request request) {
             oc_kv_block_follow(b, oc_kv_keys_next(&request.parents));
         }
         oc_kv_block_keep(b);
+        oc_kv_block_note_use(b);
         oc_kv_block_resave(b);
         add_to_hold(request.hold, b);
         oc_kv_block_unref(store, b);

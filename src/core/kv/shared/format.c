@@ -16,6 +16,11 @@ void oc_kv_root_key(const char *prefix, struct oc_kv_object_key *ret) {
     ret->len = ret->folder_len = (size_t)snprintf(ret->text, sizeof ret->text, "%s/root", prefix);
 }
 
+void oc_kv_aging_key(const char *prefix, struct oc_kv_object_key *ret) {
+    OC_CHECK(strlen(prefix) <= OC_KV_PREFIX_BYTES_MAX);
+    ret->len = ret->folder_len = (size_t)snprintf(ret->text, sizeof ret->text, "%s/aging", prefix);
+}
+
 void oc_kv_layout_key(const char *prefix, const struct oc_kv_digest *name,
                       struct oc_kv_object_key *ret) {
     OC_CHECK(strlen(prefix) <= OC_KV_PREFIX_BYTES_MAX);

@@ -20,6 +20,7 @@ struct oc_kv_object_key {
 };
 
 void oc_kv_root_key(const char *prefix, struct oc_kv_object_key *ret);
+void oc_kv_aging_key(const char *prefix, struct oc_kv_object_key *ret);
 void oc_kv_layout_key(const char *prefix, const struct oc_kv_digest *name,
                       struct oc_kv_object_key *ret);
 void oc_kv_folder_key(const char *prefix, uint64_t generation, const struct oc_kv_namespace *ns,

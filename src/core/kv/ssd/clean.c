@@ -7,11 +7,12 @@
 #include "base/minmax.h"
 #include "core/kv/ssd/format.h"
 
+#define RECORD_PART  16u
 #define PLAN_ENTRIES 16384u /* after which a plan takes no further segment */
 
 /* ---- the queue ---- */
 
-static void enqueue(struct oc_kv_ssd_index *x, struct oc_kv_segment *g) {
+void oc_kv_segment_enqueue(struct oc_kv_ssd_index *x, struct oc_kv_segment *g) {
     if (oc_list_empty(&g->cleaning_link)) {
         oc_list_push_back(&g->volume->cleanings, &g->cleaning_link);
         if (g->volume->cleaning_count++ == 0) {
@@ -22,13 +23,33 @@ static void enqueue(struct oc_kv_ssd_index *x, struct oc_kv_segment *g) {
 
 void oc_kv_segment_condemn(struct oc_kv_ssd_index *x, struct oc_kv_segment *g) {
     g->has_remains = true;
-    enqueue(x, g);
+    oc_kv_segment_enqueue(x, g);
 }
 
 void oc_kv_segment_unqueue(struct oc_kv_segment *g) {
     if (!oc_list_empty(&g->cleaning_link)) {
         oc_list_remove(&g->cleaning_link);
         OC_CHECK(g->volume->cleaning_count-- > 0);
+    }
+}
+
+void oc_kv_cleanings_review(struct oc_kv_ssd_index *x, bool is_last) {
+    uint32_t max_age_s = oc_kv_store_max_age_s(x->store), now_s = oc_kv_store_time_s(x->store);
+
+    if (max_age_s == 0 || (now_s == x->reviewed_s && !is_last)) {
+        return;
+    }
+    bool records = is_last || now_s - x->recorded_s > max_age_s / RECORD_PART;
+    x->reviewed_s = now_s;
+    x->recorded_s = records ? now_s : x->recorded_s;
+    oc_list_each (it, &x->segments) {
+        struct oc_kv_segment *g = OC_CONTAINER(it, struct oc_kv_segment, link);
+
+        if ((records && g->group.has_new_uses) ||
+            (g->has_remains &&
+             (g->remains_used_s > now_s || oc_kv_store_has_expired(x->store, g->remains_used_s)))) {
+            oc_kv_segment_enqueue(x, g);
+        }
     }
 }
 
@@ -53,6 +74,8 @@ static void plan(struct oc_kv_segment *g, struct oc_kv_cleaning *c) {
     }
     *c = (struct oc_kv_cleaning){.segment_id = g->id,
                                  .data_bytes = g->data_bytes,
+                                 .rows = g->rows,
+                                 .has_remains = g->has_remains,
                                  .kept = calloc(count + 1, sizeof *c->kept)};
     if ((c->failed = c->kept == NULL)) {
         return;
@@ -61,16 +84,19 @@ static void plan(struct oc_kv_segment *g, struct oc_kv_cleaning *c) {
         const struct oc_kv_entry *e = OC_CONTAINER(it, struct oc_kv_entry, link);
 
         is_sorted = is_sorted && (c->kept_count == 0 || c->kept[c->kept_count - 1].page < e->page);
-        c->kept[c->kept_count++] = (struct oc_kv_kept){
-            .page = e->page, .pages = (uint32_t)(oc_kv_entry_bytes(e) / OC_KV_PAGE_BYTES)};
+        c->kept[c->kept_count++] =
+            (struct oc_kv_kept){.page = e->page,
+                                .pages = (uint32_t)(oc_kv_entry_bytes(e) / OC_KV_PAGE_BYTES),
+                                .used_s = oc_kv_entry_used_s(e)};
     }
     if (!is_sorted) { /* only a damaged index gives that */
         qsort(c->kept, count, sizeof *c->kept, by_page);
     }
-    g->has_remains = false;
+    g->has_remains = g->group.has_new_uses = false;
 }
 
-void oc_kv_cleanings_plan(struct oc_kv_volume *v, struct oc_kv_cleanings *ret) {
+void oc_kv_cleanings_plan(const struct oc_kv_ssd_index *x, struct oc_kv_volume *v,
+                          struct oc_kv_cleanings *ret) {
     OC_CHECK(!v->busy && ret->count == 0);
     for (size_t work = 0;
          v->cleaning_count > 0 && ret->count < OC_KV_CLEANINGS_MAX && work < PLAN_ENTRIES; work++) {
@@ -80,6 +106,7 @@ void oc_kv_cleanings_plan(struct oc_kv_volume *v, struct oc_kv_cleanings *ret) {
         oc_kv_segment_unqueue(g);
         if (g->live_bytes > 0) { /* the next plans of writes delete an empty one */
             plan(g, &ret->items[ret->count]);
+            ret->items[ret->count].has_times = oc_kv_store_max_age_s(x->store) > 0;
             work += ret->items[ret->count++].kept_count;
         }
     }
@@ -139,7 +166,8 @@ struct edited {
 
 struct edit {
     const struct oc_kv_cleaning *cleaning;
-    uint8_t *index;
+    uint8_t *index, *times;
+    uint64_t row;
     struct edited blocks, links;
     size_t first, end; /* of the changes */
 };
@@ -186,7 +214,12 @@ static void edit_frame(struct edit *e) {
             links->checksums += sizeof(uint64_t);
             parent = oc_kv_keys_next(&links->keys);
         }
-        if (find_kept(e->cleaning, f->offset + i * bytes) == NULL) {
+        const struct oc_kv_kept *kept = find_kept(e->cleaning, f->offset + i * bytes);
+        if (e->times != NULL && e->row < e->cleaning->rows) {
+            oc_store32(e->times + e->row++ * sizeof(uint32_t),
+                       kept != NULL ? kept->used_s : OC_KV_LONG_AGO_S);
+        }
+        if (kept == NULL) {
             erase(e, &e->blocks, hash);
             erase(e, &e->blocks, oc_span(f->checksums + i * sizeof(uint64_t), sizeof(uint64_t)));
             erase(e, &e->links, parent);
@@ -198,8 +231,8 @@ static void edit_frame(struct edit *e) {
 }
 
 struct oc_kv_byte_range oc_kv_cleaning_edit_index(const struct oc_kv_cleaning *c, uint8_t *index,
-                                                  size_t len) {
-    struct edit e = {.cleaning = c, .index = index, .first = len};
+                                                  size_t len, uint8_t *times) {
+    struct edit e = {.cleaning = c, .index = index, .times = times, .first = len};
     struct oc_span rest = oc_span(index, len);
 
     while (rest.len > 0) {

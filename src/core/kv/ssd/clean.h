@@ -1,6 +1,7 @@
 /* A cleaning erases the remains of the blocks that have left a segment: their bytes in the data
  * file, and their hashes and checksums in the index. The live blocks stay where they are. A segment
- * is due for one when it may have remains of dropped blocks. */
+ * is due for one when it may have remains of dropped or expired blocks. With a maximum age, a
+ * cleaning also records the times of the live blocks. */
 #ifndef OC_CORE_KV_SSD_CLEAN_H
 #define OC_CORE_KV_SSD_CLEAN_H
 
@@ -9,11 +10,12 @@
 #define OC_KV_CLEANINGS_MAX 16u
 
 struct oc_kv_kept {
-    uint32_t page, pages;
+    uint32_t page, pages, used_s;
 };
 
 struct oc_kv_cleaning {
-    uint64_t segment_id, data_bytes;
+    uint64_t segment_id, data_bytes, rows;
+    bool has_remains, has_times;
     struct oc_kv_kept *kept; /* the live blocks, by page */
     size_t kept_count;
     bool failed; /* set by the driver */
@@ -24,9 +26,13 @@ struct oc_kv_cleanings {
     size_t count;
 };
 
+/* With a maximum age, call it every few seconds. It finds the segments whose remains have expired.
+ * Those with new uses are due in every 16th of that age, and with `is_last` at once. */
+void oc_kv_cleanings_review(struct oc_kv_ssd_index *x, bool is_last);
 /* Takes some of the segments that are due. The volume must have no write under way, and the driver
  * cleans before it makes the next one. */
-void oc_kv_cleanings_plan(struct oc_kv_volume *v, struct oc_kv_cleanings *ret);
+void oc_kv_cleanings_plan(const struct oc_kv_ssd_index *x, struct oc_kv_volume *v,
+                          struct oc_kv_cleanings *ret);
 /* A segment whose cleaning has failed loses its entries, so that its files are deleted. */
 void oc_kv_cleanings_commit(struct oc_kv_ssd_index *x, struct oc_kv_volume *v,
                             struct oc_kv_cleanings *c);
@@ -40,8 +46,9 @@ struct oc_kv_byte_range {
 bool oc_kv_cleaning_next_hole(const struct oc_kv_cleaning *c, size_t *at,
                               struct oc_kv_byte_range *ret);
 /* For any thread: erases the other blocks from the segment's index, and zeroes what follows a
- * damaged frame. Returns the part that has changed. */
+ * damaged frame. Returns the part that has changed. `times` is NULL, or zeroed and has room for
+ * c->rows, and then gets the segment's times. */
 struct oc_kv_byte_range oc_kv_cleaning_edit_index(const struct oc_kv_cleaning *c, uint8_t *index,
-                                                  size_t len);
+                                                  size_t len, uint8_t *times);
 
 #endif

@@ -14,6 +14,8 @@
  *        hashes are those of parents, and in place of a checksum each has the position of its
  * child. The first directories of format 1 have no links.
  * erased: a block whose checksum and hash are zeros. Its link has zeros for a hash.
+ * times: a third file of a segment, only with a maximum age. For each block of its frames, the Unix
+ *        time (4) of its last use that was recorded; 0 if that is unknown.
  * state: floor (8), then for each dropped namespace its name (32) and epoch (8) */
 #ifndef OC_CORE_KV_SSD_FORMAT_H
 #define OC_CORE_KV_SSD_FORMAT_H

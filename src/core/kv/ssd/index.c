@@ -98,12 +98,16 @@ void oc_kv_segment_add(struct oc_kv_segment *g, struct oc_kv_entry *e, uint64_t 
 
 static void on_entry_leaving(void *index, const struct oc_kv_store_event *e) {
     struct oc_kv_segment *g = oc_kv_entry_segment(e->entry);
+    uint32_t used_s = oc_kv_entry_used_s(e->entry);
 
     g->live_bytes -= oc_kv_entry_bytes(e->entry);
     g->volume->live_bytes -= oc_kv_entry_bytes(e->entry);
     refile(g);
+    if (!g->has_remains || used_s < g->remains_used_s) {
+        g->remains_used_s = used_s;
+    }
     g->has_remains = true;
-    if (e->entry->ns->dropped) {
+    if (e->entry->ns->dropped || oc_kv_store_has_expired(e->entry->ns->store, used_s)) {
         oc_kv_segment_condemn(index, g);
     }
     if (g->fill == 0) {

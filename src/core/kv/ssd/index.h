@@ -6,7 +6,7 @@
 #define OC_CORE_KV_SSD_INDEX_H
 
 #include "base/mem.h"
-#include "core/kv/block/store.h"
+#include "core/kv/block/expiry.h"
 
 #define OC_KV_BATCH_BLOCKS 256u
 #define OC_KV_RETIRED_MAX  16u
@@ -50,7 +50,9 @@ struct oc_kv_segment {
     uint64_t id, data_bytes, index_bytes, live_bytes;
     uint64_t position; /* the volume's `used` when it began */
     unsigned fill;
-    bool has_remains; /* of blocks that have left, which no cleaning has erased */
+    uint64_t rows;           /* the blocks that have been appended to it */
+    bool has_remains;        /* of blocks that have left, which no cleaning has erased */
+    uint32_t remains_used_s; /* the lowest time of those */
 };
 
 static inline struct oc_kv_segment *oc_kv_entry_segment(const struct oc_kv_entry *e) {
@@ -68,8 +70,9 @@ struct oc_kv_ssd_index {
     enum oc_kv_write_policy policy;
     struct oc_kv_store *store;
     struct oc_kv_listener saved, hit, removal, save_ended, entry_leaving, namespace, epochs;
-    bool is_announced; /* the start's recovery has ended */
-    bool sweep_due;    /* entries may be of dropped namespaces */
+    uint32_t reviewed_s, recorded_s; /* see oc_kv_cleanings_review */
+    bool is_announced;               /* the start's recovery has ended */
+    bool sweep_due;                  /* entries may be of dropped namespaces */
     struct oc_kv_scan sweep;
     struct oc_list volumes, segments;
     /* One after another. The end of the recovery frees them, unless somebody has taken them. */
@@ -97,9 +100,11 @@ void oc_kv_volume_done(struct oc_kv_ssd_index *x, struct oc_kv_volume *v);
 
 /* Adds a segment that was found; oldest first. It skips blocks of dropped epochs, and those from
  * the first damaged frame of `index` on. OC_E_DATA_LOSS if there was such a frame. After the start,
- * it also skips blocks that have another copy, unless that is an equal one in the pool. */
+ * it also skips blocks that have another copy, unless that is an equal one in the pool. A block
+ * that `times` lacks ages from now. */
 int oc_kv_volume_recover(struct oc_kv_ssd_index *x, struct oc_kv_volume *v, uint64_t id,
-                         uint64_t data_bytes, uint64_t index_bytes, struct oc_span index);
+                         uint64_t data_bytes, uint64_t index_bytes, struct oc_span index,
+                         struct oc_span times);
 /* Ends the recovery and emits a record for each block, once the store has its listeners. */
 void oc_kv_ssd_announce(struct oc_kv_ssd_index *x);
 
@@ -126,6 +131,10 @@ struct oc_kv_write {
         uint64_t code, offset;
         bool unreadable; /* set by the driver */
     } moves[OC_KV_BATCH_BLOCKS];
+    /* With a maximum age, these are appended to the segment's times. */
+    bool has_times;
+    uint64_t first_row;
+    uint8_t times[OC_KV_BATCH_BLOCKS][sizeof(uint32_t)];
     uint8_t frame[OC_KV_FRAME_BYTES_MAX]; /* `index_bytes` of it */
 };
 
@@ -155,6 +164,8 @@ void oc_kv_segment_free(struct oc_kv_ssd_index *x, struct oc_kv_segment *g);
 void oc_kv_segment_add(struct oc_kv_segment *g, struct oc_kv_entry *e, uint64_t offset);
 /* It has remains that may not stay. */
 void oc_kv_segment_condemn(struct oc_kv_ssd_index *x, struct oc_kv_segment *g);
+/* Its times are to be written soon. */
+void oc_kv_segment_enqueue(struct oc_kv_ssd_index *x, struct oc_kv_segment *g);
 void oc_kv_segment_unqueue(struct oc_kv_segment *g); /* from the cleanings */
 /* Makes the write queue follow the store's events. */
 void oc_kv_write_listen(struct oc_kv_ssd_index *x);

@@ -41,6 +41,7 @@ struct found_block {
     struct oc_kv_namespace *ns;
     struct oc_span hash;
     uint64_t parent, checksum, offset;
+    uint32_t used_s;
 };
 
 /* These two return whether the block has got an entry. */
@@ -54,6 +55,7 @@ static bool recover_at_start(struct oc_kv_ssd_index *x, struct oc_kv_segment *g,
     }
     e = oc_kv_entry_new(x->store, found.ns, found.hash, found.parent, found.checksum);
     if (e != NULL) {
+        oc_kv_entry_set_used_s(e, found.used_s);
         oc_kv_segment_add(g, e, found.offset);
         oc_kv_entry_mark_recovered(e);
     }
@@ -73,6 +75,7 @@ static bool recover_later(struct oc_kv_ssd_index *x, struct oc_kv_segment *g,
     if (e == NULL) {
         return false;
     }
+    oc_kv_entry_set_used_s(e, found.used_s);
     oc_kv_segment_add(g, e, found.offset);
     if (b != NULL) {
         oc_kv_entry_back(e, b);
@@ -83,9 +86,26 @@ static bool recover_later(struct oc_kv_ssd_index *x, struct oc_kv_segment *g,
     return true;
 }
 
+/* Of the next row. One that is unknown or in the future is recorded soon, or each start would make
+ * its block younger. */
+static uint32_t take_time(struct oc_kv_ssd_index *x, struct oc_kv_segment *g,
+                          struct oc_span times) {
+    uint64_t row = g->rows++;
+    uint32_t now_s = oc_kv_store_time_s(x->store);
+    uint32_t used_s =
+        row < times.len / sizeof used_s ? oc_load32(times.p + row * sizeof used_s) : 0;
+
+    if (oc_kv_store_max_age_s(x->store) > 0 && (used_s == 0 || used_s > now_s)) {
+        oc_kv_segment_enqueue(x, g);
+        return now_s;
+    }
+    return used_s;
+}
+
 /* Returns where its blocks end in the data file. */
 static uint64_t recover_frame(struct oc_kv_ssd_index *x, struct oc_kv_segment *g,
-                              struct oc_kv_frame *f, struct oc_kv_frame *links) {
+                              struct oc_kv_frame *f, struct oc_kv_frame *links,
+                              struct oc_span times) {
     uint64_t bytes = oc_kv_frame_block_bytes(f), end = f->offset;
     struct oc_kv_namespace *ns = NULL;
 
@@ -99,13 +119,15 @@ static uint64_t recover_frame(struct oc_kv_ssd_index *x, struct oc_kv_segment *g
         struct found_block found = {.ns = ns,
                                     .hash = oc_kv_keys_next(&f->keys),
                                     .checksum = oc_load64(f->checksums + i * sizeof(uint64_t)),
-                                    .offset = end};
+                                    .offset = end,
+                                    .used_s = take_time(x, g, times)};
         bool is_live = false;
 
         if (oc_kv_row_is_erased(found.checksum, found.hash)) {
             continue;
         }
-        if (ns != NULL && end + bytes <= g->data_bytes) {
+        if (ns != NULL && end + bytes <= g->data_bytes &&
+            !oc_kv_store_has_expired(x->store, found.used_s)) {
             found.parent = code_of_parent(x, ns, parent);
             is_live = x->is_announced ? recover_later(x, g, found) : recover_at_start(x, g, found);
         }
@@ -120,7 +142,8 @@ static uint64_t recover_frame(struct oc_kv_ssd_index *x, struct oc_kv_segment *g
 }
 
 int oc_kv_volume_recover(struct oc_kv_ssd_index *x, struct oc_kv_volume *v, uint64_t id,
-                         uint64_t data_bytes, uint64_t index_bytes, struct oc_span index) {
+                         uint64_t data_bytes, uint64_t index_bytes, struct oc_span index,
+                         struct oc_span times) {
     struct oc_kv_segment *g = oc_kv_segment_new(x, v, id);
     struct oc_kv_frame frame, links;
     uint64_t end = 0;
@@ -136,7 +159,7 @@ int oc_kv_volume_recover(struct oc_kv_ssd_index *x, struct oc_kv_volume *v, uint
             links.keys = frame.keys;
             links.checksums = frame.checksums;
         } else if (data_bytes / OC_KV_PAGE_BYTES <= UINT32_MAX) {
-            end = recover_frame(x, g, &frame, &links);
+            end = recover_frame(x, g, &frame, &links, times);
             links.keys.count = 0;
         }
     }

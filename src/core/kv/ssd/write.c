@@ -175,6 +175,7 @@ static void take_first(struct oc_kv_ssd_index *x, struct oc_kv_write *w) {
         oc_kv_block_set_unfit(b, true); /* or its child would queue it again */
         return;
     }
+    oc_kv_entry_set_used_s(e, oc_kv_block_used_s(b));
     oc_list_remove(&b->queue_link);
     x->queued--;
     w->blocks[w->count] = b;
@@ -282,6 +283,12 @@ static bool append(struct oc_kv_ssd_index *x, struct oc_kv_volume *v, struct oc_
     w->data_offset = w->segment->data_bytes;
     w->index_offset = w->segment->index_bytes;
     encode(x, w);
+    w->has_times = oc_kv_store_max_age_s(x->store) > 0;
+    w->first_row = w->segment->rows;
+    w->segment->rows += w->count;
+    for (size_t i = 0; w->has_times && i < w->count; i++) {
+        oc_store32(w->times[i], oc_kv_entry_used_s(w->entries[i]));
+    }
     oc_kv_segment_grow(w->segment, w->data_bytes, w->index_bytes);
     if (w->segment->data_bytes + w->block_bytes > oc_kv_segment_limit(v) ||
         w->segment->index_bytes + OC_KV_FRAME_BYTES_MAX > OC_KV_INDEX_BYTES_MAX) {
@@ -335,6 +342,9 @@ static void commit_moves(struct oc_kv_ssd_index *x, const struct oc_kv_write *w)
             oc_kv_entry_discard(x->store, e);
         } else {
             oc_kv_segment_add(w->segment, e, w->data_offset + i * w->block_bytes);
+            if (w->has_times && oc_kv_entry_used_s(e) != oc_load32(w->times[i])) {
+                w->segment->group.has_new_uses = true;
+            }
         }
     }
     x->moved_bytes += w->data_bytes;

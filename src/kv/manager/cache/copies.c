@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/log.h"
+#include "core/kv/block/expiry.h"
 
 struct operation {
     struct oc_kv_copy copy;
@@ -170,6 +171,7 @@ void oc_kv_restore_resident(struct oc_kv_cache *c, struct oc_kv_namespace *ns,
         }
         oc_kv_block_keep(b);
         oc_kv_block_hit(b);
+        oc_kv_block_note_use(b);
         if (to->first_slot == 0) {
             oc_kv_block_count_restore(b);
         }

@@ -85,6 +85,7 @@ static void collect(struct oc_metrics *m, void *arg) {
     oc_kv_gauge(m, OC_KV_M_EVICTIONS, oc_kv_store_stats(s)->evictions);
     oc_kv_gauge(m, OC_KV_M_EVICTED_BYTES, oc_kv_store_stats(s)->evicted_bytes);
     oc_kv_gauge(m, OC_KV_M_INFLIGHT_BYTES, oc_kv_store_used(s) - oc_kv_store_stats(s)->bytes);
+    oc_kv_gauge(m, OC_KV_M_EXPIRED, oc_kv_store_stats(s)->expired);
     oc_kv_gauge(m, OC_KV_M_INFLIGHT_EXPIRED, oc_kv_store_stats(s)->partial_expired);
     oc_kv_gauge(m, OC_KV_M_QUERY_BYTES, c->query_budget.used);
     oc_kv_gauge(m, OC_KV_M_QUERY_WAITING, c->requests.admission.count);

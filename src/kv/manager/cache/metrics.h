@@ -73,6 +73,8 @@ enum oc_kv_tier_label {
       "Blocks dropped because of a checksum mismatch on restore.")                                 \
     X(GAUGE, INFLIGHT_BYTES, "orbitkv_inflight_bytes",                                             \
       "Allocated bytes that belong to no sealed block.")                                           \
+    X(COUNTER, EXPIRED, "orbitkv_cache_expired_blocks_total",                                      \
+      "Blocks that have left the pool and the SSD tier at --max-age.")                             \
     X(COUNTER, INFLIGHT_EXPIRED, "orbitkv_inflight_gc_cleaned_total",                              \
       "Blocks dropped because some of their slots never arrived.")                                 \
     X(GAUGE, QUERY_BYTES, "orbitkv_query_reserved_bytes",                                          \

@@ -1,9 +1,12 @@
-/* Two timers, each of which calls one step of the store until that has nothing left to do. */
+/* Each timer calls one step of the store until that has nothing left to do. */
 #include "kv/manager/cache/upkeep.h"
+
+#include "core/kv/block/expiry.h"
 
 /* Between two steps of a GC pass. One that only looks for cycles need not hurry. */
 #define GC_MS         10u
 #define SLOW_GC_MS    200u
+#define AGING_MS      250u
 #define EXPIRY_MS     60000u
 #define INCOMPLETE_NS (300 * OC_NS_PER_S) /* how long a block may wait for its other slots */
 
@@ -40,6 +43,13 @@ static void on_expiry(struct oc_timer *timer) {
     start(timer, more ? 0 : EXPIRY_MS);
 }
 
+static void on_aging(struct oc_timer *timer) {
+    struct oc_kv_upkeep *u = OC_CONTAINER(timer, struct oc_kv_upkeep, aging);
+
+    oc_kv_store_set_time(u->store, oc_loop_now_exact(timer->loop).wall_ns);
+    start(timer, oc_kv_store_expire_idle(u->store) ? 0 : AGING_MS);
+}
+
 void oc_kv_upkeep_start(struct oc_kv_upkeep *u, struct oc_kv_store *store, struct oc_loop *loop) {
     u->store = store;
     oc_timer_init(&u->gc, loop, on_gc);
@@ -47,10 +57,15 @@ void oc_kv_upkeep_start(struct oc_kv_upkeep *u, struct oc_kv_store *store, struc
     oc_kv_store_listen(store, OC_KV_ON_GC_DUE, &u->gc_due, on_gc_due, u);
     schedule_gc(u);
     start(&u->expiry, EXPIRY_MS);
+    oc_timer_init(&u->aging, loop, on_aging);
+    if (oc_kv_store_max_age_s(store) > 0) {
+        on_aging(&u->aging);
+    }
 }
 
 void oc_kv_upkeep_stop(struct oc_kv_upkeep *u) {
     oc_kv_listener_stop(&u->gc_due);
     oc_timer_done(&u->gc);
     oc_timer_done(&u->expiry);
+    oc_timer_done(&u->aging);
 }
