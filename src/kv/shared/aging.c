@@ -14,14 +14,14 @@
 /* An expiry that is only so much too late may come from another host's clock. */
 #define TOLERANCE_S 2
 
-struct page {
+struct aged_page {
     struct oc_kv_shared_call call;
     int64_t max_age_s;
     size_t open; /* of its items; it belongs to the client's thread */
     bool has_more;
     struct oc_kv_object_key last;
-    struct item {
-        struct page *page;
+    struct aged_key {
+        struct aged_page *page;
         struct oc_kv_object_key key;
     } items[PAGE_KEYS];
 };
@@ -31,7 +31,7 @@ static const struct ocache_options background = {.deadline_ms = OC_KV_BACKGROUND
 /* ---- on the client's thread ---- */
 
 static void end_item(void *item, const struct ocache_result *result) {
-    struct page *p = ((struct item *)item)->page;
+    struct aged_page *p = ((struct aged_key *)item)->page;
     /* It has been deleted or written again meanwhile. */
     bool is_gone = result->code == OCACHE_NOT_FOUND || result->code == OCACHE_FAILED_PRECONDITION;
 
@@ -43,7 +43,7 @@ static void end_item(void *item, const struct ocache_result *result) {
     }
 }
 
-static void note_sent(struct item *item, uint64_t number) {
+static void note_sent(struct aged_key *item, uint64_t number) {
     if (number == 0) {
         end_item(item, &(struct ocache_result){.code = OCACHE_RESOURCE_EXHAUSTED,
                                                .message = "out of memory"});
@@ -51,7 +51,7 @@ static void note_sent(struct item *item, uint64_t number) {
 }
 
 static void on_stat(void *arg, const struct ocache_result *result) {
-    struct item *item = arg;
+    struct aged_key *item = arg;
     int64_t now_s = (int64_t)(oc_clock_now(oc_clock_real()).wall_ns / OC_NS_PER_S);
     int64_t expires_s = result->info.expires_at_s;
 
@@ -71,7 +71,7 @@ static void on_stat(void *arg, const struct ocache_result *result) {
 }
 
 static void on_listed(void *arg, const struct ocache_result *result) {
-    struct page *p = arg;
+    struct aged_page *p = arg;
     size_t count = result->code == OCACHE_OK ? oc_min(result->list->count, PAGE_KEYS) : 0;
 
     if (count == 0) {
@@ -88,7 +88,7 @@ static void on_listed(void *arg, const struct ocache_result *result) {
     p->last = p->items[count - 1].key;
     p->has_more = result->list->has_more;
     p->open = count;
-    for (struct item *item = p->items, *end = item + count; item < end; item++) {
+    for (struct aged_key *item = p->items, *end = item + count; item < end; item++) {
         note_sent(item, ocache_stat_async(p->call.link->small, item->key.text, item->key.len,
                                           &background, on_stat, item));
     }
@@ -100,7 +100,7 @@ static int64_t lock_s(const struct oc_kv_shared *s) {
     return (int64_t)oc_min(oc_kv_store_max_age_s(s->store) / LOCK_PART + 1, LOCK_S_MAX);
 }
 
-static void end_call(struct page *p, int code) {
+static void end_call(struct aged_page *p, int code) {
     struct oc_kv_shared *s = p->call.link->shared;
 
     s->aging.is_calling = false;
@@ -115,7 +115,7 @@ static void end_call(struct page *p, int code) {
 }
 
 static void on_page(struct oc_kv_shared_call *call) {
-    struct page *p = OC_CONTAINER(call, struct page, call);
+    struct aged_page *p = OC_CONTAINER(call, struct aged_page, call);
     struct oc_kv_aging *a = &call->link->shared->aging;
 
     /* Keys that are too long to be ours may keep it from advancing. */
@@ -143,13 +143,13 @@ static void on_locked(struct oc_kv_shared_call *call) {
     } else {
         a->step = OC_KV_AGING_LOCKS; /* it may have taken the lock */
     }
-    end_call(OC_CONTAINER(call, struct page, call), code);
+    end_call(OC_CONTAINER(call, struct aged_page, call), code);
 }
 
 void oc_kv_shared_age(struct oc_kv_shared *s, uint64_t now_ns) {
     struct oc_kv_aging *a = &s->aging;
     struct oc_kv_object_key key;
-    struct page *p;
+    struct aged_page *p;
 
     if (oc_kv_store_max_age_s(s->store) == 0 || a->step == OC_KV_AGING_DONE || a->is_calling ||
         now_ns < a->pause.until_ns || !oc_kv_shared_usable(s) ||
