@@ -28,7 +28,7 @@ _PACKET_BYTES = 64 << 10
 
 @dataclass
 class Local:
-    """A manager that answers. `facts` is empty if it is of 0.8.0 or older, or does not accept us."""
+    """A manager that answers. `facts` is empty if it is of 0.8.0 or older, or refuses us."""
 
     socket: str
     pid: int  # 0 if it is in another container

@@ -341,13 +341,13 @@ int oc_kv_files_clean(struct oc_kv_files *f, const struct oc_kv_cleaning *c) {
     const struct name name = name_of(c->segment_id, INDEX);
     OC_CLEANUP(oc_free_ptr) uint8_t *index = NULL;
     OC_CLEANUP(oc_free_ptr) uint8_t *times = NULL;
-    size_t len;
+    size_t len, times_bytes = c->rows * sizeof(uint32_t);
     int errnum = c->has_remains ? erase_blocks(f, c) : 0;
 
     if (errnum != 0 || (errnum = read_file(f, name.text, &index, &len)) != 0) {
         return errnum;
     }
-    if (c->has_times && (times = calloc(c->rows + 1, sizeof(uint32_t))) == NULL) {
+    if (c->has_times && (times = calloc(times_bytes + 1, 1)) == NULL) {
         return ENOMEM;
     }
     const struct oc_kv_byte_range changed = oc_kv_cleaning_edit_index(c, index, len, times);
@@ -356,8 +356,8 @@ int oc_kv_files_clean(struct oc_kv_files *f, const struct oc_kv_cleaning *c) {
             write_part(f, name, 0, oc_span(index + changed.offset, changed.bytes), changed.offset);
     }
     if (errnum == 0 && c->has_times) {
-        errnum = write_part(f, name_of(c->segment_id, TIMES), O_CREAT,
-                            oc_span(times, c->rows * sizeof(uint32_t)), 0);
+        errnum =
+            write_part(f, name_of(c->segment_id, TIMES), O_CREAT, oc_span(times, times_bytes), 0);
     }
     return errnum;
 }

@@ -44,7 +44,7 @@ class Prompt:
         return sum(part in files for part in parts + self.keys)
 
     def objects(self, node):
-        return [key for key in node.keys() if key.rpartition("/")[2] in map(bytes.hex, self.keys)]
+        return [key for key in node.keys("/b/") if bytes.fromhex(key[-64:]) in self.keys]
 
 
 def read(path):

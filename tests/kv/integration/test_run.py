@@ -233,7 +233,9 @@ def test_an_older_manager_is_named(kv, machine):
 def test_another_users_dead_socket_is_left_alone(machine):
     program = """import os, socket; from orbitkv.cli import _host_manager
 socket.socket(socket.AF_UNIX).bind(_host_manager.DEFAULT_SOCKET)
-print(_host_manager.choose_socket()); os.geteuid = lambda: 1; print(_host_manager.choose_socket())"""
+print(_host_manager.choose_socket())
+os.geteuid = lambda: 1
+print(_host_manager.choose_socket())"""
     own = f"/tmp/orbitkv-50055-uid{os.geteuid()}.sock"
     assert machine.run(sys.executable, "-c", program)[0].split() == ["/tmp/orbitkv-50055.sock", own]
 

@@ -140,16 +140,16 @@ void oc_kv_cleanings_commit(struct oc_kv_ssd_index *x, struct oc_kv_volume *v,
 bool oc_kv_cleaning_next_hole(const struct oc_kv_cleaning *c, size_t *at,
                               struct oc_kv_byte_range *ret) {
     for (; *at <= c->kept_count; ++*at) {
-        const struct oc_kv_kept *before = *at > 0 ? &c->kept[*at - 1] : NULL;
-        uint64_t start = before != NULL ? (uint64_t)before->page + before->pages : 0;
-        uint64_t end = c->data_bytes;
+        uint64_t start = 0, end = c->data_bytes;
 
+        if (*at > 0) {
+            start = ((uint64_t)c->kept[*at - 1].page + c->kept[*at - 1].pages) * OC_KV_PAGE_BYTES;
+        }
         if (*at < c->kept_count) {
             end = (uint64_t)c->kept[*at].page * OC_KV_PAGE_BYTES;
         }
-        if (start * OC_KV_PAGE_BYTES < end) {
-            *ret =
-                (struct oc_kv_byte_range){start * OC_KV_PAGE_BYTES, end - start * OC_KV_PAGE_BYTES};
+        if (start < end) {
+            *ret = (struct oc_kv_byte_range){start, end - start};
             ++*at;
             return true;
         }
