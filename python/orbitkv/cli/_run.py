@@ -56,9 +56,9 @@ def _choose_manager(flags: list[str], command: Command) -> HostManager | None:
     if given := _host_manager.flag_value(flags, "bootstrap-socket"):
         os.environ[SOCKET_VARIABLE] = given
     socket = os.environ.get(SOCKET_VARIABLE)
-    if command.names_socket or (
-        socket and socket != DEFAULT_SOCKET and not (given and has_options)
-    ):
+    # Options beside a socket are for a manager, unless the environment names another's socket.
+    wants_manager = not socket or (has_options and (given or socket == DEFAULT_SOCKET))
+    if command.names_socket or not wants_manager:
         say("starting no manager, because the engine is given a socket")
         if has_options:
             say(_host_manager.UNUSED_FLAGS)

@@ -329,6 +329,7 @@ echo root:x:0:0::/:/bin/sh >/etc/passwd; touch /etc/systemd/system/orbitkv-cache
         ("", "--pool-size=1000tb", "did not start: .*pass a smaller --pool-size"),
         ("", "--pool-sice=1gb", "did not start: .*did you mean --pool-size"),
         ("", "--bootstrap-socket=/tmp/other", "starting no manager"),
+        ("", "--bootstrap-socket=/tmp/orbitkv-50055.sock", "starting no manager"),
         ("mkdir /run/orbitkv", "--pooling=on", "a manager's container"),
         (SERVICE, "--pooling=on", "systemctl enable --now orbitkv-cache-manager@"),
         (
@@ -337,7 +338,7 @@ echo root:x:0:0::/:/bin/sh >/etc/passwd; touch /etc/systemd/system/orbitkv-cache
             "another user",
         ),
     ],
-    ids=["large", "misspelt", "socket", "container", "service", "linked log"],
+    ids=["large", "misspelt", "socket", "default socket", "container", "service", "linked log"],
 )
 def test_the_engine_runs_where_no_manager_starts(machine, before, flag, says):
     machine.run("sh", "-ec", before)
