@@ -2,7 +2,9 @@
  * odd, its CRCs are repaired first, so that the fuzzer gets past them. */
 #include <stdlib.h>
 
+#include "base/minmax.h"
 #include "core/kv/block/private.h"
+#include "core/kv/shared/purge.h"
 #include "core/kv/shared/root.h"
 
 #define STATE_AT 20u /* in a root */
@@ -52,6 +54,27 @@ static void read_root(struct oc_span bytes) {
     OC_CHECK(step.to_put == 0 && oc_kv_root_usable(&root, 1) == !step.foreign);
 }
 
+/* As the only key in the object cache, after the part that all keys share. A pass must end. */
+static void purge_key(struct oc_span bytes) {
+    const struct oc_kv_epochs epochs = {.floor = 1000};
+    OC_CLEANUP(oc_kv_purge_done) struct oc_kv_purge purge = {0};
+    struct oc_kv_object_key key;
+
+    oc_kv_name_key("p", bytes.p[0] % 2 == 0 ? &(struct oc_kv_digest){{1}} : NULL, &key);
+    size_t len = oc_min(bytes.len - 1, sizeof key.text - key.len);
+    memcpy(key.text + key.len, bytes.p + 1, len);
+    oc_kv_purge_begin(&purge, "p", &epochs);
+    for (unsigned steps = 0; purge.step != OC_KV_PURGE_IDLE; steps++) {
+        OC_CHECK(steps < 4);
+        if (purge.step == OC_KV_PURGE_DELETES) {
+            OC_CHECK(purge.cursor.len > purge.scope.len + 2 * sizeof(struct oc_kv_digest));
+            oc_kv_purge_deleted(&purge);
+        } else {
+            oc_kv_purge_listed(&purge, "p", oc_span(key.text, key.len + len));
+        }
+    }
+}
+
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     size_t len = size & ~(size_t)1;
     uint8_t *bytes = len > 0 ? malloc(len) : NULL;
@@ -65,6 +88,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
         read_locator(oc_span(bytes, len));
         read_layout(oc_span(bytes, len));
         read_root(oc_span(bytes, len));
+        purge_key(oc_span(bytes, len));
         free(bytes);
     }
     return 0;

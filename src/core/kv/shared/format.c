@@ -78,7 +78,8 @@ bool oc_kv_key_parse(const char *prefix, struct oc_span key, struct oc_kv_key_pa
     if (ret->is_layout) {
         at = key.len;
     } else if (!take_number(key, &at, '-', &generation) ||
-               !take_number(key, &at, '/', &ret->epoch)) {
+               !take_number(key, &at, '/', &ret->epoch) || at == key.len ||
+               (key.p[at] != 'b' && key.p[at] != 'p')) {
         return false;
     }
     ret->folder_len = at;

@@ -39,7 +39,7 @@ struct oc_kv_key_parts {
     size_t folder_len; /* of a layout: the whole key */
 };
 
-/* False unless it is a layout, or lies in a folder. */
+/* False unless it is a layout, a locator or a pack. */
 bool oc_kv_key_parse(const char *prefix, struct oc_span key, struct oc_kv_key_parts *ret);
 
 struct oc_kv_locator {
