@@ -1,11 +1,25 @@
-"""The KV cache's DaemonSet, with clients in pods that only mount the socket's folder."""
+"""The KV cache's DaemonSet, with clients in pods that only mount the socket's folder, and its
+Deployment, with vLLM."""
 
+import json
+import os
 import re
+import shutil
 import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from http.client import HTTPConnection
+from pathlib import Path
 
 import pytest
-from pods import until
+import yaml
+from pods import ROOT, until
+
+sys.path += [str(ROOT / "python"), str(ROOT / "tests/kv"), str(ROOT / "tests/kv/engine/support")]
+
+import engines
+from kvharness import request
 
 # The managers use their nodes' ports.
 pytestmark = pytest.mark.xdist_group("managers")
@@ -164,3 +178,150 @@ def test_an_upgrade_from_the_last_release(ns, small, released):
                 ns.kubectl("exec", engine.name, "--", "touch", "/tmp/stop")
         for load in loads:
             load.result()
+
+
+EXAMPLE = ROOT / "deploy/kv/deployment.yaml"
+VLLM = """/engine/env/bin/python -m vllm.entrypoints.cli.main serve /engine/model --dtype float32
+    --tokenizer /engine/tokenizer --enforce-eager --max-num-seqs 4 --max-model-len 1024
+    --kv-cache-memory-bytes 8388608 --enable-prompt-tokens-details"""
+ON_CPU = {
+    **engines.NO_COMPILER,
+    "PYTHONPATH": "/engine/site:/engine/support:/engine/plugins",
+    "VLLM_TARGET_DEVICE": "cpu",
+    "VLLM_CPU_OMP_THREADS_BIND": "nobind",
+    "VLLM_HOST_IP": "127.0.0.1",
+    "VLLM_NO_USAGE_STATS": "1",
+    "DO_NOT_TRACK": "1",
+    "GLOO_SOCKET_IFNAME": "lo",
+    "HF_HUB_OFFLINE": "1",
+    "OMP_NUM_THREADS": "1",
+    "ORBITKV_POOL_SIZE": "64mb",
+    "ORBITKV_PEER_STALL_MS": "30000",
+    "ORBITKV_BOOTSTRAP_SOCKET": "",  # Only the manager's image sets it.
+}
+
+
+def add_engine_volume(ns):
+    """No registry is at hand, so the manager's image and this volume stand in for an engine's."""
+    folder, installed = Path(os.environ["LAB"], ns.name), ROOT / ".deps/engines"
+    (folder / "site").mkdir(parents=True)
+    (folder / "site/orbitkv").symlink_to("/opt/orbitkv/lib/python3.11/site-packages/orbitkv")
+    copies = {"model": engines.tiny_model("qwen3"), "support": engines.SUPPORT}
+    copies |= {"plugins": installed / "plugins", "tokenizer": engines.model()}
+    for name, source in copies.items():
+        unused = shutil.ignore_patterns("*.safetensors") if name == "tokenizer" else None
+        shutil.copytree(source, folder / name, ignore=unused)
+    ns.run("chmod", "-R", "a+rX", folder)
+    ns.run(
+        "sh",
+        "-c",
+        'cp -al "$0" "$1" || cp -a --remove-destination "$0" "$1"',
+        installed / "env",
+        folder,
+    )
+    anywhere = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}
+    volume = {"accessModes": ["ReadOnlyMany"], "storageClassName": ""}
+    size = {"storage": "1Gi"}
+    local = {"local": {"path": str(folder)}, "capacity": size}
+    local["nodeAffinity"] = {"required": {"nodeSelectorTerms": [anywhere]}}
+    ns.apply("PersistentVolume", ns.name, spec=volume | local)
+    claim = {"volumeName": ns.name, "resources": {"requests": size}}
+    ns.apply("PersistentVolumeClaim", "engine", spec=volume | claim)
+
+
+def apply_example(ns):
+    text = EXAMPLE.read_text()
+    for command in re.findall(r"^#   (.*)", text, re.M):
+        ns.run("sh", "-c", command)
+    objects = list(yaml.safe_load_all(text))
+    vllm, etcd = (
+        each["spec"]["template"]["spec"] for each in objects if each["kind"] == "Deployment"
+    )
+    for pod in (vllm, etcd):
+        pod["containers"][0] |= {"image": "orbitkv:current", "resources": {}}
+    (engine,) = vllm["containers"]
+    env = {each["name"]: each["value"] for each in engine["env"]} | ON_CPU
+    engine |= {"args": VLLM.split(), "env": [{"name": n, "value": v} for n, v in env.items()]}
+    # The second hides the image's /run/orbitkv.
+    engine["volumeMounts"] += [
+        {"name": name, "mountPath": f"/{name}"} for name in ("engine", "run")
+    ]
+    vllm["volumes"].append({"name": "engine", "persistentVolumeClaim": {"claimName": "engine"}})
+    vllm["volumes"].append({"name": "run", "emptyDir": {}})
+    ns.kubectl("apply", "-f", "-", stdin=yaml.safe_dump_all(objects))
+
+
+def settled_engines(ns, count):
+    """Their names, once the others have ended, and each manager reads from all its peers."""
+
+    def names():
+        return sorted(n for n in ns.pods() if not n.startswith("vllm-etcd-"))
+
+    def is_healthy(pod):
+        checks = ns.kubectl("exec", pod, "--", "orbitkv", "doctor", check=False)
+        return (
+            "FAILED" not in checks
+            and checks.count("ok      peer") == count - 1
+            and "ok      catalog" in checks
+        )
+
+    ns.rolled_out("deployment/vllm")
+    until(lambda: len(names()) == count and set(names()) <= set(ns.ready()), 480, "the engines")
+    until(lambda: all(map(is_healthy, names())), 120, "the managers")
+    return names()
+
+
+def converse(ns, pod, seed):
+    """Returns the cached tokens and the answer's probabilities, once the prompt is saved."""
+    address = ns.address(pod)
+    fields = {"prompt": engines.tokens(seed, 520), "temperature": 0, "max_tokens": 4, "logprobs": 0}
+    headers = {"Content-Type": "application/json"}
+
+    def blocks():
+        metrics = request(address, 9091, "GET", "/metrics")[1]
+        return int(re.search(r"^orbitkv_cache_resident_blocks (\d+)", metrics, re.M)[1])
+
+    before = blocks()
+    with closing(HTTPConnection(address, 8000, timeout=300)) as link:
+        link.request("POST", "/v1/completions", json.dumps(fields), headers)
+        reply = json.load(link.getresponse())
+    cached = (reply["usage"].get("prompt_tokens_details") or {}).get("cached_tokens", 0)
+    until(lambda: cached or blocks() >= before + 4, 60, "the saves")
+    return cached, reply["choices"][0]["logprobs"]["token_logprobs"]
+
+
+@pytest.mark.timeout(3000)
+def test_conversations_outlast_the_pods_of_the_restricted_deployment(ns):
+    answers = {}
+
+    def begin(pod, seed):
+        cached, answers[seed] = converse(ns, pod, seed)
+        assert cached == 0
+
+    def assert_hit(pod, seed):
+        assert converse(ns, pod, seed) == (512, pytest.approx(answers[seed], abs=1e-3))
+
+    ns.enforce("restricted")
+    add_engine_volume(ns)
+    apply_example(ns)
+    for seed, pod in enumerate(settled_engines(ns, 2)):
+        begin(pod, seed)
+
+    ns.kubectl("rollout", "restart", "deployment/vllm")
+    pods = settled_engines(ns, 2)
+    for seed, pod in enumerate(pods):
+        assert_hit(pod, seed)
+        begin(pod, 2 + seed)
+
+    ns.kubectl("scale", "deployment/vllm", "--replicas=1")
+    (survivor,) = settled_engines(ns, 1)
+    assert_hit(survivor, 3 - pods.index(survivor))
+
+    ns.kubectl("scale", "deployment/vllm", "--replicas=2")
+    (killed,) = set(settled_engines(ns, 2)) - {survivor}
+    container = ns.ready()[killed]
+    ns.kubectl("exec", killed, "--", "sh", "-c", "kill -KILL -1", check=False)  # Its own processes.
+    until(lambda: ns.ready().get(killed, container) != container, 480, "a new container")
+    settled_engines(ns, 2)
+    for seed in answers:
+        assert_hit(killed, seed)
