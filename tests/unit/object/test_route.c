@@ -130,7 +130,7 @@ static void test_counts_by_member(void **state) {
     stats[2] = oc_peer_stats_ref(&board, "a");
     for (unsigned i = 0; i < 3; i++) {
         assert_non_null(stats[i]);
-        atomic_store(&stats[i]->calls, 10 + i);
+        atomic_store(&stats[i]->client_calls, 10 + i);
     }
     uint64_t now_ns = 0;
     for (unsigned i = 1; i <= OC_BREAKER_FAILURES; i++) {
