@@ -34,7 +34,7 @@ static struct key {
 static int purges_running[SIM_PREFIXES];
 static uint32_t latest_s, in_flight;
 static uint64_t last_id;
-static uint64_t set_back_ns; /* a store has then expired all its values that have a TTL */
+static uint64_t set_back_ns; /* a store has then shortened the TTLs of its values */
 
 struct operation {
     struct sim_request request;
@@ -125,16 +125,21 @@ static const struct write *check_value(uint32_t key, uint64_t stamp, struct oc_s
 
 static void watch_times(void) {
     static uint32_t last_s[SIM_NODES_MAX];
+    static uint64_t last_corrections[SIM_NODES_MAX];
 
     sim_nodes_each (n) {
         if (n->store == NULL) {
             continue;
         }
         uint32_t time_s = oc_objects_time_s(n->store);
+        struct oc_objects_stats stats;
 
-        if (time_s < last_s[n->index]) {
+        /* A step of less than a second need not show in the time. */
+        oc_objects_stats(n->store, &stats);
+        if (time_s < last_s[n->index] || stats.clock_corrections > last_corrections[n->index]) {
             set_back_ns = sim_world.now_ns;
         }
+        last_corrections[n->index] = stats.clock_corrections;
         last_s[n->index] = time_s;
         sim_note_time(time_s);
     }
