@@ -92,6 +92,7 @@ void restart_during_a_join(void);
 
 /* sizes.c */
 void crash_during_a_restart(void);
+void crash_after_a_scale_in(void);
 void return_with_empty_disks(void);
 void return_empty_under_reused_ids(void);
 void lose_the_disks_of_former_voters(void);

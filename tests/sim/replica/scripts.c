@@ -552,6 +552,8 @@ const struct script sim_scripts[] = {
     SCRIPT(change_during_a_split, 1, 4, REMOVES),
     SCRIPT(change_during_a_split, 2, 4, REMOVES),
     SCRIPT(change_during_a_split, 3, 5, REMOVES),
+    SCRIPT(crash_after_a_scale_in, 1, 4, 0),
+    SCRIPT(crash_after_a_scale_in, 2, 5, 0),
     SCRIPT(crash_again_after_a_replacement, 2, 3, 0),
     SCRIPT(crash_beside_a_slow_node, 3, 3, 0),
     SCRIPT(crash_during_a_restart, 2, 3, 0),

@@ -61,6 +61,23 @@ void crash_during_a_restart(void) {
     start(&sim.nodes[lost]);
 }
 
+/* Three nodes are left, and the votes of those that have gone must not outweigh two of them. */
+void crash_after_a_scale_in(void) {
+    uint32_t count = (uint32_t)__builtin_popcount(sim.nodes[1].table.up);
+
+    begin_overlap();
+    for (uint32_t i = count; i > 3; i--) {
+        stop(&sim.nodes[i]);
+    }
+    sim_node_kill(&sim.nodes[1]);
+    sim_world_run(8000);
+    expect_service(&sim.nodes[3], true);
+    start(&sim.nodes[1]);
+    for (uint32_t i = count; i > 3; i--) {
+        start(&sim.nodes[i]);
+    }
+}
+
 /* A majority of the nodes, or all, lose their disks. They may have served without the others. */
 void return_with_empty_disks(void) {
     uint32_t members = sim.nodes[1].table.up;

@@ -306,6 +306,37 @@ static bool take_a_vote(struct table_draft *d) {
     return true;
 }
 
+/* Not a member that has only stepped aside, and still answers. */
+static bool has_shut_down(const struct table_draft *d, const struct oc_member *member) {
+    return !member->row.up && oc_has_stopped(&member->row) && oc_has_gone(d->m, peer_of(d, member));
+}
+
+/* Members that have shut down lose as many votes as the others need to survive any one crash. If
+ * that would not be enough they keep them, so that their return restores a majority. */
+static void take_votes_for_a_crash(struct table_draft *d) {
+    uint32_t voters = 0;
+    uint32_t up = 0;
+    uint32_t shut_down = 0;
+
+    oc_table_each (member, d->t) {
+        if (member->row.voter) {
+            voters++;
+            up += member->row.up != 0;
+            shut_down += has_shut_down(d, member);
+        }
+    }
+    if (2 * up <= voters - shut_down + 2) {
+        return;
+    }
+    oc_table_each (member, d->t) {
+        if (2 * up <= voters + 2 && member->row.voter && has_shut_down(d, member)) {
+            member->row.voter = false;
+            voters--;
+            extend(d, DRAFT_EDITED);
+        }
+    }
+}
+
 static void assign_votes(struct table_draft *d) {
     uint64_t timeout_ns = d->m->r->cfg.heartbeat_timeout_ms * OC_NS_PER_MS;
 
@@ -324,6 +355,7 @@ static void assign_votes(struct table_draft *d) {
     }
     while (!oc_table_has_majority_up(d->t) && take_a_vote(d)) {
     }
+    take_votes_for_a_crash(d);
 }
 
 /* ---- drafts ---- */

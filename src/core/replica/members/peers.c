@@ -140,6 +140,10 @@ bool oc_voter_is_reached(const void *arg, const struct oc_member *voter) {
     return peer->row == &voter->row && oc_is_reached(arg, peer);
 }
 
+bool oc_has_gone(const struct oc_members *m, const struct peer *peer) {
+    return !oc_is_reached(m, peer) || (peer->heard.flags & OC_HELLO_STOPS) != 0;
+}
+
 bool oc_any_up_has(const struct oc_members *m, uint64_t flag) {
     oc_known_each (peer, m) {
         if (oc_is_up(peer) && (oc_flags_of(m, peer) & flag) != 0) {

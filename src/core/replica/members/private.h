@@ -252,6 +252,8 @@ bool oc_keys_have(const struct oc_buf *keys, uint64_t key);
 bool oc_cannot_call(const struct oc_members *m, const struct peer *from, const struct peer *to);
 /* For oc_table_has_majority; `arg` is the struct oc_members. */
 bool oc_voter_is_reached(const void *arg, const struct oc_member *voter);
+/* Whether it does not answer, or is about to exit. */
+bool oc_has_gone(const struct oc_members *m, const struct peer *peer);
 /* Whether a member that is up announces this flag. */
 bool oc_any_up_has(const struct oc_members *m, uint64_t flag);
 /* Whether some member has neither answered nor failed to yet. */

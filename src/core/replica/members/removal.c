@@ -101,10 +101,6 @@ static bool holds_up_a_change(const struct oc_members *m, const struct oc_table 
     return false;
 }
 
-static bool has_gone(const struct oc_members *m, const struct peer *peer) {
-    return !oc_is_reached(m, peer) || (peer->heard.flags & OC_HELLO_STOPS) != 0;
-}
-
 bool oc_removal_clears_the_way(const struct oc_members *m, const struct oc_table *t,
                                bool join_begins) {
     bool any = false;
@@ -115,7 +111,7 @@ bool oc_removal_clears_the_way(const struct oc_members *m, const struct oc_table
         if (!oc_is_member(peer) || oc_is_up(peer) || next == NULL || next->row.up) {
             continue;
         }
-        if (!has_gone(m, peer) || !(join_begins || holds_up_a_change(m, t, peer))) {
+        if (!oc_has_gone(m, peer) || !(join_begins || holds_up_a_change(m, t, peer))) {
             return false;
         }
         any = true;
