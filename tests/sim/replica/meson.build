@@ -32,7 +32,7 @@ test('replication, every script', sim_replica, args: ['--scripts', '--seeds', '1
 # Pinned seeds: situation, script, seed. Each of these fails with a mutant in mutants.ini.
 replica_pinned = [
   ['a key leaves its owner and returns during a small put', 'drain_as_a_join_ends_with_small_values/1', '25'],
-  ['a restore is noticed if it loses only writes whose replies are late', 'restore_before_replies_arrive/2', '1'],
+  ['a restore is noticed if it loses only writes whose replies are late', 'restore_before_replies_arrive/2', '10'],
   ['a restore is noticed if it loses only writes that were overtaken', 'restore_without_late_writes/2', '21'],
   ['a restore is noticed if it loses only a purge', 'restore_without_a_purge/2', '26'],
   ['a stand-in that was out drops its range', 'serve_before_a_stand_in/1', '1'],
@@ -45,7 +45,7 @@ replica_pinned = [
   ['a drained node joins again after a power loss', 'forget_a_drain/2', '1'],
   ['stamps rise if a power loss sets all clocks back', 'lose_power_after_a_pause/3', '1'],
   ['a stand-in keeps its values until an owner has them', 'stop_all_owners/2', '1'],
-  ['a node that returns gets the values that were handed over meanwhile', 'change_at_random/1', '7'],
+  ['a node that returns gets the values that were handed over meanwhile', 'change_at_random/1', '3'],
   ['a join does not remove the member with the only copies', 'return_after_a_join/1', '1'],
   ['a cluster does not start again beside a silent member', 'lose_the_disks_of_former_voters/2', '1'],
   ['three nodes survive a crash right after a scale-in', 'crash_after_a_scale_in/2', '1'],
