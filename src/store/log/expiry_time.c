@@ -2,7 +2,8 @@
  * - Until the tick sees the step, the time goes on by the monotonic clock. It runs a little slower
  *   then, which is all that it takes to make up for a small step.
  * - After a larger one, the time follows the wall clock, and older values expire earlier by as
- * much. A clock that is set back between two processes can show again what expired since CLOCK was
+ *   much.
+ * After a crash, a clock that is only a little behind can show again what expired since CLOCK was
  * last written (a minute at most), but never what was removed: expired objects are removed only
  * once the time that condemned them is durable. */
 #include "base/minmax.h"

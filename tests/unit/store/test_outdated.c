@@ -528,7 +528,7 @@ static void test_a_corrected_clock_revives_nothing_and_is_followed(void **state)
         if (running) {
             oc_objects_tick(r.s);
         } else {
-            rig_reopen(&r, false);
+            rig_reopen(&r, true);
         }
         assert_int_equal(rig_stats(&r).clock_corrections, 1);
         assert_int_equal(rig_put_ttl(&r, "right", 4, 10, now_s + 50), 0);
@@ -545,6 +545,27 @@ static void test_a_corrected_clock_revives_nothing_and_is_followed(void **state)
         rig_expect_missing(&r, "late");
         rig_done(&r);
     }
+}
+
+static void test_a_crash_and_a_clock_far_behind_revive_no_expired_value(void **state) {
+    struct rig r;
+
+    (void)state;
+    init(&r);
+    rig_open(&r);
+    uint32_t now_s = oc_objects_time_s(r.s);
+
+    assert_int_equal(rig_put_ttl(&r, "short", 1, 10, now_s + 10), 0);
+    assert_int_equal(rig_put_ttl(&r, "long", 2, 10, now_s + 1000), 0);
+    rig_pass_ms(&r, 20000);
+    rig_expect_missing(&r, "short");
+    r.wall_ns -= 60 * OC_NS_PER_S;
+    for (int start = 0; start < 2; start++) {
+        rig_reopen(&r, false);
+        rig_expect_missing(&r, "short");
+        assert_in_range(expiry_s(&r, "long") - oc_objects_time_s(r.s), 980 - OC_HLC_AHEAD_S, 980);
+    }
+    rig_done(&r);
 }
 
 static void test_a_small_step_back_is_made_up_for_within_a_minute(void **state) {
@@ -607,6 +628,7 @@ int main(void) {
         cmocka_unit_test(test_a_damaged_record_drops_older_values_unless_its_key_is_known),
         cmocka_unit_test(test_many_steps_back_keep_the_time_that_values_have_left),
         cmocka_unit_test(test_a_corrected_clock_revives_nothing_and_is_followed),
+        cmocka_unit_test(test_a_crash_and_a_clock_far_behind_revive_no_expired_value),
         cmocka_unit_test(test_a_small_step_back_is_made_up_for_within_a_minute),
         cmocka_unit_test(test_departed_keys_are_exact_until_the_table_is_full),
     };
