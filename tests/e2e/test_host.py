@@ -124,7 +124,6 @@ def test_the_index_stays_within_the_memory_limit(new_node, tmp_path):
         assert n.stop() == 0
 
 
-@pytest.mark.long
 def test_only_the_write_that_needs_an_fsync_waits_for_it(shimmed_node, tmp_path):
     stall = tmp_path / "stall"
     n = shimmed_node([f'-DSTALL_WHILE="{stall}"'], "-workers", "1", "-ttl", "1000")
@@ -150,6 +149,21 @@ def test_only_the_write_that_needs_an_fsync_waits_for_it(shimmed_node, tmp_path)
         assert (c.get("small"), c.get("large")) == (b"new", bytes(60_000))
 
 
+def test_a_stop_waits_for_its_sync_beyond_the_drain_timeout(shimmed_node, tmp_path):
+    stall = tmp_path / "stall"
+    n = shimmed_node([f'-DSTALL_WHILE="{stall}"'], "-drain-timeout", "100ms")
+    with n.client() as c:
+        c.put("k", b"v")
+    stall.touch()
+    try:
+        n.signal()
+        with pytest.raises(subprocess.TimeoutExpired):
+            n.process.wait(2)
+    finally:
+        stall.unlink()
+    assert n.process.wait(60) == 0
+
+
 def test_localhost_is_both_loopback_addresses(new_node):
     try:
         socket.create_server(("::1", 0), family=socket.AF_INET6).close()
@@ -168,6 +182,7 @@ def test_localhost_is_both_loopback_addresses(new_node):
     assert re.search(r"serving the Redis protocol .* max_connections=[1-9]", n.log())
 
 
+@pytest.mark.long
 def test_a_put_that_times_out_behind_a_stalled_fsync_says_so(shimmed_node, tmp_path):
     """The disk limit is small, because only then does a put soon depend on a sync."""
     stall = tmp_path / "stall"

@@ -20,7 +20,8 @@
 #define MAX_WAITERS 4096u
 #define WAIT_MS     10000u
 /* After the drain: what movers still do for calls that were cut off. */
-#define QUIESCE_MS 10000u
+#define QUIESCE_MS        10000u
+#define STOP_SYNC_LOOK_MS 500u
 struct worker {
     struct ocache_local_node *node;
     struct oc_svc_worker *svc;
@@ -581,6 +582,19 @@ static bool end_calls(struct ocache_local_node *n, uint64_t timeout_ms) {
     return drained && oc_workers_await(n->threads, begin_quiesce, n, QUIESCE_MS);
 }
 
+/* This sync has no deadline: without it, a reboot can empty the node. */
+static void await_stop_sync(struct ocache_local_node *n) {
+    bool syncs = n->objects != NULL;
+
+    pthread_mutex_lock(&n->lock);
+    while (syncs && n->background_started && !n->background_ended) {
+        uint64_t look_ns = oc_node_now_ns(n) + STOP_SYNC_LOOK_MS * OC_NS_PER_MS;
+
+        syncs = oc_node_wait(n, look_ns) || oc_objects_syncs_for_stop(n->objects);
+    }
+    pthread_mutex_unlock(&n->lock);
+}
+
 static bool end_background(struct ocache_local_node *n, uint64_t timeout_ms) {
     uint64_t deadline = oc_node_now_ns(n) + timeout_ms * OC_NS_PER_MS;
     bool in_time = true;
@@ -664,7 +678,10 @@ int ocache_node_stop(struct ocache_local_node *n, uint64_t timeout_ms) {
     if (!runs) {
         return OCACHE_DEADLINE_EXCEEDED;
     }
-    bool ended = end_calls(n, timeout_ms) && end_background(n, timeout_ms);
+    bool ended = end_calls(n, timeout_ms);
+
+    await_stop_sync(n);
+    ended = ended && end_background(n, timeout_ms);
     oc_cluster_close(&n->member);
     if (!ended) {
         return OCACHE_DEADLINE_EXCEEDED;

@@ -42,23 +42,32 @@ void oc_objects_begin_stop(struct oc_objects *s) {
     }
 }
 
-void oc_objects_sync_for_stop(struct oc_objects *s) {
-    struct oc_replaced *r = &s->log.replaced;
-
-    if (!atomic_load(&r->stopping) || r->stop_is_synced) {
-        return;
-    }
+static void sync_for_stop(struct oc_objects *s) {
     if (!oc_seglog_is_durable(&s->log, oc_seglog_end_pos(&s->log)) &&
         oc_seglog_sync(&s->log, NULL) != 0) {
         return; /* the marks stay, and the next tick tries again */
     }
-    r->stop_is_synced = true;
+    s->log.replaced.stop_is_synced = true;
     if (s->cfg.stamped) {
         /* The next start still reports lost writes, because replication's journal is not synced. */
         oc_replaced_clear(&s->log);
     } else {
         (void)oc_vclock_set_safe(&s->log); /* or with the next write of CLOCK */
     }
+}
+
+void oc_objects_sync_for_stop(struct oc_objects *s) {
+    struct oc_replaced *r = &s->log.replaced;
+
+    if (atomic_load(&r->stopping) && !r->stop_is_synced) {
+        atomic_store(&r->stop_syncs, true);
+        sync_for_stop(s);
+        atomic_store(&r->stop_syncs, false);
+    }
+}
+
+bool oc_objects_syncs_for_stop(struct oc_objects *s) {
+    return atomic_load(&s->log.replaced.stop_syncs);
 }
 
 /* Due at their time, also while something long runs. */
