@@ -24,6 +24,8 @@ class Writable(Protocol):
 
 
 def _can_rewind(file: object) -> bool:
+    if isinstance(file, io.BufferedReader):
+        return _can_rewind(file.raw)
     if isinstance(file, gzip.GzipFile):  # it claims to be seekable even on a pipe
         return _can_rewind(file.fileobj)
     seekable = getattr(file, "seekable", None)
@@ -40,7 +42,7 @@ def bytes_left(file: Readable) -> int:
             return 0
         start = int(tell())
         seek(0, os.SEEK_END)
-    except (OSError, ValueError):  # as for the files of /proc
+    except (OSError, ValueError, AttributeError, TypeError):  # as for /proc, or a streamed tar
         return 0
     end = int(tell())
     seek(start, os.SEEK_SET)

@@ -15,6 +15,7 @@ import signal
 import socket
 import subprocess
 import sys
+import tarfile
 import tempfile
 import threading
 import time
@@ -272,6 +273,29 @@ def test_a_compressed_pipe_is_read_only_once(cache, key):
     with open(source, "rb") as pipe, gzip.open(pipe) as file:
         cache.put_file(key, file)
     assert cache.get(key) == bytes(MIB)
+
+
+def test_a_file_that_cannot_tell_its_length_is_streamed(cache, key):
+    value, archive = os.urandom(MIB), io.BytesIO()
+
+    class Reader:
+        def __init__(self, data):
+            self.read = io.BytesIO(data).read
+
+    class Rewinder(io.BytesIO):
+        def seek(self, position):
+            return super().seek(position)
+
+    with tarfile.open(fileobj=archive, mode="w") as tar:
+        member = tarfile.TarInfo("member")
+        member.size = len(value)
+        tar.addfile(member, io.BytesIO(value))
+    with tarfile.open(fileobj=Reader(archive.getvalue()), mode="r|") as tar:
+        unzipped = io.BufferedReader(gzip.GzipFile(fileobj=Reader(gzip.compress(value))))
+        for file in tar.extractfile(tar.next()), unzipped, Rewinder(value):
+            cache.delete(key)
+            cache.put_file(key, file)
+            assert cache.get(key) == value
 
 
 def test_a_failing_file_stores_nothing(cache, key):
