@@ -1,6 +1,6 @@
 # One node. From the top of the tree:
 #   docker build -f deploy/Dockerfile -t ocache .
-#   docker run --stop-timeout 90 --ulimit nofile=65536 -p 9000:9000 -p 9001:9001 -v ocache:/data ocache
+#   docker run --stop-timeout 90 --ulimit nofile=65536 -p 127.0.0.1:9000:9000 -p 127.0.0.1:9001:9001 -v ocache:/data ocache
 FROM debian:12-slim AS build
 WORKDIR /src
 COPY tools/deps tools/deps-apt tools/deps-system tools/
