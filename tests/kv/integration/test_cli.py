@@ -103,9 +103,12 @@ def test_a_standalone_manager(manager):
 def test_a_local_socket_is_not_taken_for_a_remote_managers(kv):
     """The other host is imitated: here, the path of its socket leads to another manager."""
     remote, local = kv.manager(), kv.manager()
-    os.unlink(remote.socket)
+    # A manager makes a deleted socket again within 5 s, so the path is never free.
+    link, target = kv.sockets / "link", kv.sockets / "target"
+    link.symlink_to(target)
+    link.replace(remote.socket)
     assert "run this command on the host of" in problems(remote)["DRAM"]
-    os.symlink(local.socket, remote.socket)
+    target.symlink_to(local.socket)
     assert "belongs to another manager" in problems(remote)["DRAM"]
     done = run(remote, "bench")
     assert done.returncode == 1 and "belongs to another manager" in done.stderr
