@@ -37,6 +37,10 @@ _OFF = (
     "OrbitKV is off in {}, which does not work with this release of the engine. The engine's log "
     "has the cause. Upgrade orbitkv, or go back to a supported release."
 )
+_NO_MANAGER = (
+    "{} has a host without a manager, so an engine there caches nothing. Run `orbitkv doctor` on "
+    "each of its hosts."
+)
 _OWN_HIT = "the hit came from the server's own prefix cache; do both URLs lead to one server?"
 _UNKNOWN_HIT = (
     "cannot tell how many tokens hit, because the second server is busy or has no /metrics; "
@@ -158,6 +162,9 @@ def run(args: argparse.Namespace) -> int:
         problem = printable(_OFF.format(" and ".join(off)))
     elif unshared := _why_unshared(source) or _why_unshared(target):
         problem = unshared
+    elif unconnected := [each.url for each in (source, target) if each.lacks_manager()]:
+        effect = "no token hit. " if hits["second"] == 0 else ""
+        problem = printable(effect + _NO_MANAGER.format(unconnected[0]))
     elif hits["cold"]:
         problem = "the cold run had a hit; does a proxy remove cache_salt from requests?"
     elif hits["second"] == 0:

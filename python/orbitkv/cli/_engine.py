@@ -192,6 +192,11 @@ class Engine:
         series = r"^(?:vllm|sglang):orbitkv_unshared\{(?:.*,)?reason=\"(\w{1,64})\".*\} 1(?:\.0)?$"
         return sorted(set(re.findall(series, self._metrics(), re.M)))
 
+    def lacks_manager(self) -> bool:
+        """On any host of any of its engines. False if it has no metrics."""
+        series = r"^(?:vllm|sglang):orbitkv_connected(?:\{.*\})? 0(?:\.0)?$"
+        return bool(re.search(series, self._metrics(), re.M))
+
     def features_off(self) -> list[str]:
         """The effect of each feature that its release of vLLM has turned off."""
         series = r"^vllm:orbitkv_feature_off\{(?:.*,)?effect=\"([^\"]{1,200})\".*\} 1(?:\.0)?$"

@@ -42,7 +42,7 @@ def doctor(capsys, monkeypatch):
             pass
 
     def run(*completions, models=MODELS, metrics=""):
-        replies["/metrics"] = [metrics] * 16 if metrics else []
+        replies["/metrics"] = [metrics] * 32 if metrics else []
         replies.update({"/v1/models": [models] * 2, "/v1/completions": list(completions)})
         code = cli.main(["doctor", *[f"--engine=127.0.0.1:{server.server_port}"] * 2])
         return code, "".join(capsys.readouterr())
@@ -127,6 +127,23 @@ def test_an_engine_that_cannot_be_identified_fails_with_the_reason(doctor):
     code, text = doctor(*[stream()] * 4, metrics=metrics)
     assert code == 1
     assert "shares no blocks, because its model's code" in text
+
+
+@pytest.mark.parametrize("cached", [0, 64])
+@pytest.mark.parametrize(
+    ("metrics", "is_connected"),
+    [
+        ('vllm:orbitkv_connected{engine="0"} 1.0\n', True),
+        ('vllm:orbitkv_connected{engine="0"} 1.0\nvllm:orbitkv_connected{engine="1"} 0.0\n', False),
+        ("sglang:orbitkv_connected 0.0\n", False),
+    ],
+    ids=["connected", "vllm", "sglang"],
+)
+def test_an_engine_with_a_host_that_has_no_manager_fails(doctor, metrics, is_connected, cached):
+    code, text = doctor(*[stream()] * 3, stream(cached=cached), metrics=metrics)
+    assert code == (0 if is_connected and cached else 1), text
+    assert ("has a host without a manager" in text) != is_connected
+    assert ("FAILED   no token hit" in text) == (cached == 0)
 
 
 @pytest.mark.parametrize("models", ["<html>", "[]", '{"data": []}', "[" * 5000], ids=range(4))
