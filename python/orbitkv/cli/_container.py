@@ -65,12 +65,20 @@ def _has_terminal() -> bool:
     return True
 
 
+def _is_command_of(init: _Process) -> bool:
+    """An init also adopts orphans, as from `ssh HOST 'orbitkv run ... &'`. It gives only its
+    command a process group in its own session, and dumb-init a session or else its own group."""
+    if init.name == "dumb-init":
+        return os.getsid(0) == os.getpid() or os.getpgrp() == os.getpgid(1)
+    return os.getpgrp() == os.getpid() and os.getsid(0) == os.getsid(1)
+
+
 def _role_below(first: _Process) -> Role:
     pid = os.getppid()
     if pid == 0:  # The runtime has started it: in a pod that shares its processes, or by `exec`.
         return Role.SERVICE if first.name == "pause" and not _has_terminal() else Role.GUEST
     if pid == 1 and first.name.startswith(_INITS):
-        return Role.MAIN
+        return Role.MAIN if _is_command_of(first) else Role.GUEST
     if first.name in _KEEPERS or _has_terminal():
         return Role.GUEST
     for _ in range(_MAX_ANCESTORS):
@@ -100,6 +108,28 @@ def hold_signals() -> None:
     signal.pthread_sigmask(signal.SIG_BLOCK, {*_PASSED_ON, signal.SIGCHLD})
 
 
+def _guard_group(engine: int) -> int | None:
+    """A SIGKILL to our group must still reach the engine's workers. So a member of their group
+    kills them if the returned pipe ends without a byte."""
+    with contextlib.suppress(OSError):  # The engine may have been first.
+        os.setpgid(engine, engine)
+    try:
+        reader, writer = os.pipe()
+        guard = os.fork()
+    except OSError:
+        return None
+    if guard == 0:
+        try:
+            signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+            os.setpgid(0, engine)
+            os.close(writer)
+            if not os.read(reader, 1):
+                os.killpg(0, signal.SIGKILL)
+        finally:
+            os._exit(0)
+    return writer
+
+
 def run_engine(become_engine: Callable[[], NoReturn]) -> tuple[int, bool]:
     """Returns the engine's exit status as a shell gives it, and whether SIGTERM has come."""
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
@@ -115,6 +145,7 @@ def run_engine(become_engine: Callable[[], NoReturn]) -> tuple[int, bool]:
             become_engine()
         finally:
             os._exit(1)
+    guard = None if shares_terminal else _guard_group(engine)
     while True:
         info = signal.sigwaitinfo({*_PASSED_ON, signal.SIGCHLD})
         was_terminated = was_terminated or info.si_signo == signal.SIGTERM
@@ -125,5 +156,7 @@ def run_engine(become_engine: Callable[[], NoReturn]) -> tuple[int, bool]:
         while pid not in (0, engine):  # Process 1 inherits every orphan.
             pid, status = os.waitpid(-1, os.WNOHANG)
         if pid == engine:
+            if guard is not None:
+                os.write(guard, b"!")  # We hold its other end too, so this cannot fail.
             code = os.waitstatus_to_exitcode(status)
             return (code if code >= 0 else 128 - code), was_terminated

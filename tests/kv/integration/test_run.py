@@ -281,6 +281,45 @@ def test_a_containers_stop_waits_for_the_engine_and_migrates_the_blocks(kv, mach
     assert restored(peer.connect().namespace("model", 4), [b"early", b"late"]) == b"datamore"
 
 
+# As tini, it runs one command, adopts orphans, and ends with that command.
+INIT = """
+import ctypes, os, subprocess, sys
+ctypes.CDLL(None).prctl(15, b"tini", 0, 0, 0)
+sys.exit(subprocess.call(sys.argv[1:], preexec_fn=os.setpgrp))
+"""
+# As `ssh HOST 'COMMAND &'`. The pipe ends when the command has.
+DETACHING_SCRIPT = """
+sh -c '(while [ -e /proc/$$ ]; do sleep 0.1; done; exec "$@") &' sh "$@" | cat
+"$1" -m orbitkv stop
+"""
+
+
+@pytest.mark.needs("network", "mounts")
+def test_only_the_command_of_an_init_takes_its_manager_along(machine):
+    container = ["setsid", "-w", "unshare", "-pf", "--mount-proc", sys.executable, "-c", INIT]
+    assert "stopping the manager" in machine.run(*container, *line())[1]
+    output, log = machine.run(*container, "sh", "-c", DETACHING_SCRIPT, "sh", *line())
+    assert output.endswith("the manager has stopped\n"), output + log
+
+
+# As supervisord with killasgroup. The pipe ends when the engine's worker has.
+GROUP_KILLER = """
+import os, signal, subprocess, sys
+run = subprocess.Popen(sys.argv[1:], stdout=subprocess.PIPE, start_new_session=True)
+assert run.stdout.readline() == b"working\\n"
+os.killpg(run.pid, signal.SIGKILL)
+run.communicate(timeout=20)
+"""
+
+
+@pytest.mark.needs("network", "mounts")
+def test_a_supervisor_that_kills_the_group_reaches_the_engines_workers(machine):
+    words = line()
+    words[words.index(ENGINE)] = "import os; os.system('echo working; exec sleep 600')"
+    container = ["setsid", "-w", "unshare", "-pf", "--mount-proc"]
+    machine.run(*container, sys.executable, "-c", GROUP_KILLER, *words)
+
+
 @pytest.mark.needs("network", "mounts")
 def test_the_pool_serves_until_etcds_name_resolves(kv, machine):
     etcd, hosts = kv.etcd(), kv.directory / "hosts"
