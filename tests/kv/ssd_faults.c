@@ -108,6 +108,13 @@ ssize_t pwritev64(int fd, const struct iovec *memory, int count, off64_t offset)
     delay();
     return REAL(pwritev64)(fd, memory, count, offset);
 }
+
+int fallocate64(int fd, int mode, off64_t offset, off64_t bytes) {
+    if ((mode & FALLOC_FL_PUNCH_HOLE) != 0 && is_on("slow_holes")) {
+        (void)poll(NULL, 0, 60); /* a pause */
+    }
+    return REAL(fallocate64)(fd, mode, offset, bytes);
+}
 /* NOLINTEND(readability-inconsistent-declaration-parameter-name) */
 
 int io_uring_queue_init(unsigned entries, void *ring, unsigned flags) {

@@ -12,6 +12,7 @@
 #define CHECK_MS           5000u /* between looks for the state file of an idle directory */
 #define STOP_FLUSH_NS      (5 * OC_NS_PER_S)
 #define STALLED_WRITE_NS   (30 * OC_NS_PER_S)
+#define CLEANINGS_NS       (OC_NS_PER_S / 2) /* after which a job begins no further one */
 #define READ_BATCH_BYTES   (UINT64_C(16) << 20)
 #define CAPACITY_BYTES_MIN (UINT64_C(1) << 20)
 /* Writes pin at most this part of the pool, so a stalled disk cannot stop the saves. */
@@ -119,12 +120,16 @@ static int move_blocks(struct oc_kv_path *p) {
     return oc_kv_files_append(&p->files, w, buffer, &p->ring);
 }
 
-/* On an I/O thread. A segment that this job has deleted fails, and has no entries to lose. */
+/* On an I/O thread. A segment that this job has deleted fails, and has no entries to lose.
+ * Drops and writes wait for the job's end, and on some file systems a cleaning takes seconds. */
 static void clean_segments(struct oc_kv_path *p) {
+    uint64_t end_ns = oc_mono_ns() + CLEANINGS_NS;
+
     for (size_t i = 0; i < p->cleanings.count; i++) {
         struct oc_kv_cleaning *c = &p->cleanings.items[i];
 
-        c->failed = c->failed || oc_kv_files_clean(&p->files, c) != 0;
+        c->is_postponed = i > 0 && oc_mono_ns() > end_ns;
+        c->failed = c->failed || (!c->is_postponed && oc_kv_files_clean(&p->files, c) != 0);
     }
 }
 

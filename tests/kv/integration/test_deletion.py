@@ -11,7 +11,7 @@ import pytest
 from kvharness import hashes, payload, wait_for
 from kvpeers import PATIENT, restored, wait_members
 from kvshared import Node, shared, wait_written
-from kvssd import empty_pool, ssd, wait_idle
+from kvssd import Faults, build_fault_library, empty_pool, ssd, wait_idle
 from test_drop import namespaces
 
 import orbitkv
@@ -137,6 +137,23 @@ def test_a_segment_that_cannot_be_edited_is_deleted(kv, disk):
     index.unlink()
     private.of(manager).drop()
     wait_for(lambda: not any(disk.glob("*.blocks")), "the deletion")
+
+
+def test_a_slow_erasure_fails_no_drop(kv, disk):
+    faults = Faults(build_fault_library(kv.directory), kv.directory / "faults")
+    manager = kv.manager(*ssd(disk, capacity="16mb"), env=faults.env)
+    private, other = Prompt("private", 0, 256), Prompt("other", 0, 256)
+    interleave(manager, private, other)
+    faults.on("slow_holes")  # All of them take 15 s.
+    private.of(manager).drop()
+    Prompt("third", 0).of(manager).drop()
+    assert manager.metric("orbitkv_ssd_erase_pending") > 0
+    faults.off()
+    manager.wait_metric("orbitkv_ssd_erase_pending", 0)
+    assert private.traces(disk) == 0
+    empty_pool(manager)
+    assert other.is_served(manager)
+    assert_undamaged(manager)
 
 
 def test_a_drop_deletes_its_objects_from_the_shared_tier(kv):

@@ -112,14 +112,24 @@ void oc_kv_cleanings_plan(const struct oc_kv_ssd_index *x, struct oc_kv_volume *
     }
 }
 
-static void empty_segment(struct oc_kv_ssd_index *x, const struct oc_kv_volume *v, uint64_t id) {
+/* Unless the same job has deleted its segment. */
+static void end_unfinished(struct oc_kv_ssd_index *x, const struct oc_kv_volume *v,
+                           const struct oc_kv_cleaning *c) {
     oc_list_each (it, &x->segments) {
         struct oc_kv_segment *g = OC_CONTAINER(it, struct oc_kv_segment, link);
 
-        while (g->volume == v && g->id == id && !oc_list_empty(&g->group.entries)) {
+        if (g->volume != v || g->id != c->segment_id) {
+            continue;
+        }
+        while (c->failed && !oc_list_empty(&g->group.entries)) {
             oc_kv_entry_evict(x->store,
                               OC_CONTAINER(g->group.entries.prev, struct oc_kv_entry, link));
         }
+        if (c->is_postponed) {
+            g->has_remains = g->has_remains || c->has_remains;
+            oc_kv_segment_enqueue(x, g);
+        }
+        return;
     }
 }
 
@@ -128,8 +138,8 @@ void oc_kv_cleanings_commit(struct oc_kv_ssd_index *x, struct oc_kv_volume *v,
     OC_CHECK(!v->busy);
     for (size_t i = 0; i < c->count; i++) {
         free(c->items[i].kept);
-        if (c->items[i].failed) {
-            empty_segment(x, v, c->items[i].segment_id);
+        if (c->items[i].failed || c->items[i].is_postponed) {
+            end_unfinished(x, v, &c->items[i]);
         }
     }
     c->count = 0;

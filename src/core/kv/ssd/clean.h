@@ -18,7 +18,7 @@ struct oc_kv_cleaning {
     bool has_remains, has_times;
     struct oc_kv_kept *kept; /* the live blocks, by page */
     size_t kept_count;
-    bool failed; /* set by the driver */
+    bool failed, is_postponed; /* set by the driver */
 };
 
 struct oc_kv_cleanings {
@@ -33,7 +33,8 @@ void oc_kv_cleanings_review(struct oc_kv_ssd_index *x, bool is_last);
  * cleans before it makes the next one. */
 void oc_kv_cleanings_plan(const struct oc_kv_ssd_index *x, struct oc_kv_volume *v,
                           struct oc_kv_cleanings *ret);
-/* A segment whose cleaning has failed loses its entries, so that its files are deleted. */
+/* A segment whose cleaning has failed loses its entries, so that its files are deleted. One whose
+ * cleaning was postponed is due again. */
 void oc_kv_cleanings_commit(struct oc_kv_ssd_index *x, struct oc_kv_volume *v,
                             struct oc_kv_cleanings *c);
 
