@@ -424,7 +424,8 @@ void oc_kv_dropper_init(struct oc_kv_dropper *d, struct oc_kv_engines *engines,
     oc_list_init(&d->peers);
     oc_list_init(&d->drops);
     oc_timer_init(&d->timer, engines->loop, on_timer);
-    engines->cache->ssd.drops = (struct oc_kv_ssd_drops){learn_from_ssd, knows_drops, d};
+    engines->cache->ssd.drops =
+        (struct oc_kv_ssd_drops){learn_from_ssd, knows_drops, d, members != NULL};
     shared_of(d)->on_dropped = epochs_changed;
     shared_of(d)->on_dropped_arg = d;
     oc_kv_store_withhold_entries(store_of(d), (members != NULL || oc_kv_shared_on(shared_of(d))) &&

@@ -326,7 +326,8 @@ static bool durable(struct oc_kv_tier *tier, uint64_t epochs_version) {
             return false;
         }
     }
-    return ssd->cfg.starts_without_paths || oc_kv_quorum_records_drops(ssd->path_count, recorded);
+    return (ssd->cfg.starts_without_paths && ssd->drops.are_in_etcd) ||
+           oc_kv_quorum_records_drops(ssd->path_count, recorded);
 }
 
 static const struct oc_kv_tier_ops ops = {.source = OC_KV_FROM_SSD,

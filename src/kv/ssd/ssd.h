@@ -34,6 +34,7 @@ struct oc_kv_ssd_drops {
     void (*learn)(void *arg, const struct oc_kv_epochs *recorded); /* merges and applies them */
     bool (*are_known)(void *arg); /* whether the store's epochs have every confirmed drop */
     void *arg;
+    bool are_in_etcd; /* so they outlast a container that never got its directories */
 };
 
 struct oc_kv_ssd {

@@ -11,6 +11,8 @@ from kvssd import record, ssd, wait_idle
 from test_cli import problems, run
 from test_ssd import FAILING, MIB, ON_SSD, model, on_ssd_only, refusal, wait_for_idle_directories
 
+import orbitkv
+
 needs_root = pytest.mark.needs("mounts")
 
 
@@ -153,7 +155,8 @@ def test_a_manager_from_run_takes_its_directory_into_use_later(kv, obstacle):
     assert status.returncode == 1 and str(drive) in status.stdout
     assert model(new).save(kept[:3], data[: len(data) // 8 * 3]) == 3
     dropped = new.connect().namespace("dropped", 4)
-    dropped.drop()
+    with pytest.raises(orbitkv.Error, match="SSD directories"):
+        dropped.drop()  # Its only record would end with the container.
     if obstacle == "missing":
         (kv.directory / "unmounted").rename(drive.parent)
     else:
@@ -173,9 +176,10 @@ def test_a_directory_that_returns_brings_its_drops_and_announces_its_blocks(kv):
     peer = kv.member(etcd, "peer", ["peer"], *PATIENT)
     new = kv.member(etcd, "new", ["peer"], *ssd(drive), "--started-by-run", *PATIENT)
     assert peer.connect().drop_mark() == 1
-    mark = old.connect().drop_mark()
+    new.connect().namespace("other", 4).drop()
     assert old.stop() == 0
     new.wait_metric(FAILING, 0)
     new.sync()
     assert restored(model(peer), keys) == data
-    wait_for(lambda: peer.connect().drop_mark() == mark, "the peer to learn of the drop")
+    dropped = peer.connect().namespace("dropped", 4)
+    wait_for(dropped.last_drop, "the peer to learn of the drop")
