@@ -424,7 +424,8 @@ static void start_part(struct oc_letter *letter) {
 
 /* Sets `stripes` and `part_count`, for at most so many lanes. */
 static void divide(struct oc_kv_read *read, uint64_t lanes) {
-    uint64_t worth = read->count * read->blocks[0]->ns->block_bytes / OC_SPEED_PART_BYTES;
+    uint64_t bytes = read->count * read->blocks[0]->ns->block_bytes;
+    uint64_t worth = bytes / oc_speed_part_bytes(bytes);
 
     read->stripes = (unsigned)oc_max(oc_min(read->stripes, lanes / read->count), 1);
     if (read->stripes > 1) {
@@ -468,7 +469,7 @@ void oc_kv_tcp_read(struct oc_kv_transport *t, struct oc_kv_read *read) {
     for (unsigned i = 0; i < read->part_count; i++) {
         oc_loop_post(read->parts[i].thread->loop, &read->parts[i].letter);
     }
-    /* Small reads stay on one thread, whose lane is open. Large ones take turns. */
+    /* Small reads stay on the same threads, whose lanes are open. Large ones take turns. */
     if (!is_small) {
         tcp->next_thread += read->part_count;
     }

@@ -276,8 +276,9 @@ static void test_stripes_need_a_fast_idle_link_and_large_blocks(void **state) {
         {2, 8 * MIB, 0, THREADS, 1},
         {5, 8 * MIB, 0, THREADS, 16}, /* one capped flow was measured */
         {100, 8 * MIB, 0, 2, 2},
-        {100, 2 * MIB, 0, THREADS, 4},
-        {100, MIB - 1, 0, THREADS, 1},
+        {100, 2 * MIB, 0, THREADS, 8},
+        {100, MIB / 2, 0, THREADS, 4},
+        {100, MIB / 4 - 1, 0, THREADS, 1},
         {100, 8 * MIB, 512 * MIB, THREADS, 1},
     };
 

@@ -245,6 +245,10 @@ size_t oc_speed_divide(const struct oc_speed_holder *holders, size_t count, uint
     return best;
 }
 
+uint64_t oc_speed_part_bytes(uint64_t read_bytes) {
+    return oc_min(oc_max(read_bytes / 8, OC_SPEED_PART_BYTES / 4), OC_SPEED_PART_BYTES);
+}
+
 unsigned oc_speed_stripes(const struct oc_speed_holder *h, uint64_t block_bytes,
                           uint64_t left_bytes) {
     OC_CHECK(block_bytes > 0 && left_bytes >= block_bytes);
@@ -255,11 +259,11 @@ unsigned oc_speed_stripes(const struct oc_speed_holder *h, uint64_t block_bytes,
         return 1;
     }
     uint64_t stripes = (uint64_t)least(rate / STRIPE_RATE, STRIPED_FLOWS * h->threads) / blocks;
+    uint64_t part_bytes = oc_speed_part_bytes(blocks * block_bytes);
 
-    stripes = oc_min(stripes, oc_min(h->threads, block_bytes / OC_SPEED_PART_BYTES));
+    stripes = oc_min(stripes, oc_min(h->threads, block_bytes / part_bytes));
     stripes = oc_max(stripes, 1);
-    OC_CHECK(stripes == 1 ||
-             (stripes <= h->threads && block_bytes / stripes >= OC_SPEED_PART_BYTES));
+    OC_CHECK(stripes == 1 || (stripes <= h->threads && block_bytes / stripes >= part_bytes));
     return (unsigned)stripes;
 }
 

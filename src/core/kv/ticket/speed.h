@@ -12,7 +12,7 @@
  * 2. A query without a fetch at the chosen holder gets at least one block, whatever is in flight.
  * 3. A fetch has no more blocks than the query has left, and than one ticket names.
  * 4. A fetch has one block, or exceeds OC_SPEED_FETCH_BYTES by at most half a block.
- * 5. A block has one stripe, or stripes of at least OC_SPEED_PART_BYTES, at most one for each
+ * 5. A block has one stripe, or stripes of at least oc_speed_part_bytes, at most one for each
  * thread. */
 #ifndef OC_CORE_KV_TICKET_SPEED_H
 #define OC_CORE_KV_TICKET_SPEED_H
@@ -21,7 +21,11 @@
 
 #define OC_SPEED_TRIAL_BYTES (UINT64_C(2) << 20)
 #define OC_SPEED_FETCH_BYTES (UINT64_C(64) << 20)  /* the largest fetch, rounded to whole blocks */
-#define OC_SPEED_PART_BYTES  (UINT64_C(512) << 10) /* the least that is worth a flow of its own */
+#define OC_SPEED_PART_BYTES  (UINT64_C(512) << 10) /* is always worth a flow of its own */
+
+/* The least that is worth a flow in a read of this size. A short read waits for its slowest flow,
+ * so it may use eight with as little as 128 KiB each. */
+uint64_t oc_speed_part_bytes(uint64_t read_bytes);
 
 /* What a source has delivered lately, and for how long it had work for us meanwhile. That includes
  * waits for its disk and its budget. It starts zeroed. */
