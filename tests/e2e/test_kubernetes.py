@@ -175,6 +175,7 @@ def test_it_upgrades_the_last_release_with_its_values(api, released, chart):
         assert api.ask("PUT", SCALE, scale)[0] == 200
         api.apply("upgrade", chart, DEPLOY / "helm" / chart, "--reuse-values")
         assert json.loads(api.ask("GET", SCALE)[1])["spec"]["replicas"] > 1
+        before["containers"][0]["env"].append({"name": "OCACHE_NODE_ID_UNIQUE", "value": "true"})
     for flag in ("--reuse-values", "--reset-then-reuse-values"):
         after = api.apply("upgrade", chart, DEPLOY / "helm" / chart, flag)
         assert "runtimeClassName" not in after
@@ -206,7 +207,7 @@ def test_the_runtime_class_is_chosen_with_the_gpu_operator(api, released):
     assert chosen("upgrade", "class-only") is None
 
     with pytest.raises(AssertionError, match="get RuntimeClasses, set runtimeClassName"):
-        api.apply("install", "limited", chart, deployer, "--set=runtimeClassName=auto")
+        api.apply("install", "limited", chart, deployer, alone, "--set=runtimeClassName=auto")
     assert "runtimeClassName" not in api.apply("install", "limited", chart, deployer, alone)
     api.apply("upgrade", "limited", chart, deployer, alone, "--set=runtimeClassName=nvidia")
     api.apply("install", "older", released / "orbitkv", deployer)

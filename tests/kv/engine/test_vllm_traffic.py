@@ -137,8 +137,8 @@ def test_a_partial_block_is_left_out_where_whole_blocks_serve_better(run):
     }
 
 
-def test_a_dropped_partial_block_is_not_saved_again(run):
-    result = run("dropped_partial_blocks", "kimi_k3_context", FINE)
+def test_a_loaded_partial_block_is_not_saved_again(run):
+    result = run("lost_partial_blocks", "kimi_k3_context", FINE)
     assert result == {"in_manager": [0, 0, 0], "in_vllm": 0}
 
 

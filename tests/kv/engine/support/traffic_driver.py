@@ -409,20 +409,20 @@ class Engine(Driver):
         seen["lost_state"] = load(PREFIX[:580])
         return seen
 
-    def dropped_partial_blocks(self):
-        """One prompt loads 48 tokens, and the next inherits them after a drop. Returns its hits."""
+    def lost_partial_blocks(self):
+        """One prompt loads 48 tokens, and the next inherits them once evicted. Returns its hits."""
         hits = []
         for loader, heir in (50, 90), (70, 300), (300, 400):
             text = tokens(loader, heir)
             self.leave_to_manager([text[:50]])
             assert self.ask(text[:loader])["cached"] == 48
-            self.side._managers.drop()
+            assert self.manager.post("/cache/memory/cleanup")[0] == 200
             self.leave_to_manager([text])
             hits.append(self.ask(text)["cached"])
 
         self.leave_to_manager([PREFIX[:50]])
         self.ask(PREFIX[:50])
-        self.side._managers.drop()
+        assert self.manager.post("/cache/memory/cleanup")[0] == 200
         lost = self.side._lost_prefixes
         with mock.patch("orbitkv.vllm._scheduler.lost_prefixes._PAUSE_S", 0):
             self.ask(PREFIX[:50])
