@@ -124,6 +124,9 @@ def test_every_series_moves(cluster):
     for w in watchers:
         w.start()
     try:
+        with nodes[0].client() as c:  # More than the disks hold. Files that were read might outlast all records.
+            for i in range(40):
+                c.put_stream(f"unread/{i}", [bytes(MIB)] * 4)
         for n in nodes[:2]:
             everything(n)
         nodes[2].kill()
