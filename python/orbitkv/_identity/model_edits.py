@@ -14,9 +14,8 @@ from typing import Any
 from .code_identity import LIBRARIES, describe_additions
 from .code_sources import Sources
 from .model import digest
-from .model_code import foreign_code
-from .weight_checksum import plain_tensors, tensor_checksums
-from .weight_signs import modules_of, signs_of
+from .model_parts import KeptParts, Parts
+from .weight_checksum import tensor_checksums
 
 
 class Writer(enum.Enum):
@@ -31,21 +30,34 @@ class ModelEdits:
     """The model at the start is the original. Its constants are its buffers and float fields."""
 
     def __init__(self, models: Sequence[Any]) -> None:
-        modules = modules_of(models)
-        self._classes = {path: type(module) for path, module in modules.items()}
-        self._code, self._sources = foreign_code(modules, LIBRARIES), Sources(LIBRARIES)
-        self._description = self._describe_code(modules)
-        constants = _constants_of(modules)
-        self._originals = _contents_of(constants)
-        self._marks = _marks_of(constants)
+        parts = Parts(models)
+        self._classes = parts.classes
+        self._code, self._sources = parts.code, Sources(LIBRARIES)
+        self._description = self._describe_code(parts.modules)
+        self._originals = _contents_of(parts.constants)
+        self._marks = parts.marks()
+        self._kept: KeptParts | None = None
         self._of_engine: set[str] = set()
         self._edited: set[str] = set()  # These count even if the engine changes them too.
         self._secret = os.urandom(16).hex()
         self.writes = 0  # how often a program was found to have changed a constant
 
-    def note(self, models: Sequence[Any], writer: Writer) -> None:
-        """Attributes the changes since the last call."""
-        marks = _marks_of(_constants_of(modules_of(models)))
+    def parts(self, models: Sequence[Any]) -> Parts:
+        """Call note() first."""
+        return self._kept or Parts(models)
+
+    def note(self, models: Sequence[Any], writer: Writer, is_idle: bool = True) -> None:
+        """Attributes the changes since the last call.
+
+        An idle engine keeps no walk, so a tensor that a program then replaces is freed at once.
+        """
+        if not (self._kept and self._kept.are_those_of(models)):
+            self._kept = None if is_idle else KeptParts(models)
+        marks = self.parts(models).marks()
+        if is_idle:
+            self._kept = None
+        if marks == self._marks:
+            return
         changed = {name for name, mark in self._marks.items() if marks.get(name) != mark}
         self._marks = marks
         if writer is Writer.ENGINE:
@@ -54,15 +66,15 @@ class ModelEdits:
             self._edited |= changed & self._originals.keys()
             self.writes += 1
 
-    def has_foreign_code(self, models: Sequence[Any]) -> bool:
+    def has_foreign_code(self, parts: Parts) -> bool:
         """Whether its hooks, forward methods or classes differ from those in the identity."""
-        modules = modules_of(models)
-        for path, module in modules.items():
-            if self._classes.get(path) not in (None, type(module)):
-                return True
-        if foreign_code(modules, LIBRARIES) != self._code:
+        if parts.classes != self._classes and any(
+            self._classes.get(path, each) is not each for path, each in parts.classes.items()
+        ):
             return True
-        return bool(self._code) and self._describe_code(modules) != self._description
+        if parts.code != self._code:
+            return True
+        return bool(self._code) and self._describe_code(parts.modules) != self._description
 
     def _describe_code(self, modules: dict[str, Any]) -> frozenset[str] | None:
         try:
@@ -72,7 +84,7 @@ class ModelEdits:
 
     def constants(self, models: Sequence[Any]) -> dict[str, Any]:
         """Those that decide the output. An unedited integer buffer may be a kernel's counter."""
-        found = _constants_of(modules_of(models))
+        found = Parts(models).constants
         return {
             name: found.get(name)
             for name in self._originals
@@ -84,13 +96,13 @@ class ModelEdits:
         fields = (item for item in self.constants(models).items() if not _is_tensor(item[1]))
         if any(value != self._originals[name] for name, value in fields):
             return True
-        return self.has_foreign_code(models)
+        return self.has_foreign_code(Parts(models))
 
     def differences(self, models: Sequence[Any]) -> dict[str, object]:
         """From the original. Call note() first."""
         now = _contents_of(self.constants(models))
         found = {name: each for name, each in now.items() if each != self._originals[name]}
-        if self.has_foreign_code(models):
+        if self.has_foreign_code(Parts(models)):
             found["code"] = self._secret
         return found
 
@@ -99,19 +111,6 @@ class ModelEdits:
         found = self.differences(models)
         self._edited |= found.keys()
         return bytes.fromhex(digest(found)) if found else b""
-
-
-def _constants_of(modules: dict[str, Any]) -> dict[str, Any]:
-    """Buffers with scales are part of the weights."""
-    found: dict[str, Any] = {}
-    for path, module in modules.items():
-        for name, buffer in module._buffers.items():
-            if buffer is not None and not name.endswith("scale"):
-                found.update(plain_tensors(f"{path}.{name}", buffer))
-        for name, value in vars(module).items():
-            if type(value) is float:
-                found[f"{path}.{name}"] = repr(value)
-    return found
 
 
 def _is_tensor(value: object) -> bool:
@@ -126,9 +125,3 @@ def _contents_of(constants: dict[str, Any]) -> dict[str, object]:
     tensors = {name: value for name, value in constants.items() if _is_tensor(value)}
     sums = (each.hex() for each in tensor_checksums(tensors.values()))
     return {**constants, **dict(zip(tensors, sums, strict=True))}
-
-
-def _marks_of(constants: dict[str, Any]) -> dict[str, object]:
-    tensors = {name: value for name, value in constants.items() if _is_tensor(value)}
-    signs = zip(*signs_of(list(tensors.values())), strict=True)
-    return {**constants, **dict(zip(tensors, signs, strict=True))}

@@ -232,6 +232,11 @@ def _state(model: Any) -> Iterator[tuple[str, Any]]:
         yield from _reachable(prefix, _loose_weights(module), set())
 
 
+def is_wrapper(tensor: Any) -> bool:
+    """Whether plain_tensors() finds others in it."""
+    return hasattr(tensor, "partitions") or hasattr(tensor, "__tensor_flatten__")
+
+
 def plain_tensors(name: str, tensor: Any) -> Iterator[tuple[str, Any]]:
     """Some quantized and shared parameters keep their bytes in inner tensors."""
     if hasattr(tensor, "partitions"):

@@ -31,6 +31,33 @@ class Signs(NamedTuple):
     samples: list[bytes]
 
 
+class Sampler:
+    """Takes the signs of the same tensors again and again. It keeps their memory alive."""
+
+    def __init__(self, tensors: Sequence[Any]) -> None:
+        self.tensors = tensors
+        self._versions: list[tuple[int, int, int]] = []  # when the views were made
+        self._views: list[dict[int, Any]] = []
+
+    @functools.cached_property
+    def lacks_counters(self) -> bool:
+        return bool(uncounted(self.tensors))
+
+    def signs(self) -> Signs:
+        """Its cost depends on the number of tensors, not their sizes. It waits for their device."""
+        versions, samples = versions_of(self.tensors), [b""] * len(self.tensors)
+        with torch.no_grad(), torch._C.DisableTorchFunctionSubclass():
+            if versions != self._versions:
+                self._versions, self._views = versions, _views_of(self.tensors)
+            for group in self._views:
+                joined = torch.cat(list(group.values())).contiguous().view(torch.uint8)
+                data, start = joined.cpu().numpy().tobytes(), 0
+                for index, numbers in group.items():
+                    end = start + numbers.nbytes
+                    samples[index], start = data[start:end], end
+        return Signs(versions, samples)
+
+
 def modules_of(models: Iterable[Any]) -> dict[str, Any]:
     """Each module once, by its path. torch's own walk takes ten times as long."""
     found = [(str(index), model) for index, model in enumerate(models)]
@@ -59,8 +86,7 @@ def plain(tensors: Iterable[Any]) -> list[Any]:
 
 
 def signs_of(tensors: Sequence[Any]) -> Signs:
-    """The cost depends on the number of tensors, not on their sizes. It waits for their device."""
-    return Signs(versions_of(tensors), _samples(tensors))
+    return Sampler(tensors).signs()
 
 
 def versions_of(tensors: Iterable[Any]) -> list[tuple[int, int, int]]:
@@ -96,24 +122,17 @@ def _note_step(optimizer: Any, *_args: object) -> None:
 register_optimizer_step_post_hook(_note_step)
 
 
-def _samples(tensors: Sequence[Any]) -> list[bytes]:
-    parts: dict[tuple[Any, Any], dict[int, Any]] = {}
-    samples = [b""] * len(tensors)
-    with torch.no_grad(), torch._C.DisableTorchFunctionSubclass():
-        for index, tensor in enumerate(tensors):
-            if not is_readable(tensor):
-                continue
-            numbers = tensor.as_strided(*_spacing(tensor.shape, tensor.stride()))
-            if numbers.element_size() == 1:  # Not every such type can be concatenated.
-                numbers = numbers.view(torch.uint8)
-            parts.setdefault((numbers.device, numbers.dtype), {})[index] = numbers
-        for part in parts.values():
-            joined = torch.cat(list(part.values())).contiguous().view(torch.uint8)
-            data, start = joined.cpu().numpy().tobytes(), 0
-            for index, numbers in part.items():
-                samples[index] = data[start : start + numbers.nbytes]
-                start += numbers.nbytes
-    return samples
+def _views_of(tensors: Sequence[Any]) -> list[dict[int, Any]]:
+    """Of the sampled numbers, by the tensor's index. Each device and data type has a group."""
+    groups: dict[tuple[Any, Any], dict[int, Any]] = {}
+    for index, tensor in enumerate(tensors):
+        if not is_readable(tensor):
+            continue
+        numbers = tensor.as_strided(*_spacing(tensor.shape, tensor.stride()))
+        if numbers.element_size() == 1:  # Not every such type can be concatenated.
+            numbers = numbers.view(torch.uint8)
+        groups.setdefault((numbers.device, numbers.dtype), {})[index] = numbers
+    return list(groups.values())
 
 
 @functools.lru_cache(4096)

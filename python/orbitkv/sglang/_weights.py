@@ -12,7 +12,6 @@ import contextlib
 import logging
 import os
 import weakref
-from typing import Any
 
 from sglang.srt import runtime_context
 
@@ -21,13 +20,12 @@ from .._client.errors import Error
 from .._identity.file_changes import hold_folder
 from .._identity.model import digest
 from .._identity.unknown import REPORTED, Unknown
-from .._identity.weight_checksum import checksum, covers_all_weights
-from .._identity.weight_signs import Signs, signs_of, tensors_of
+from .._identity.weight_signs import Signs
 from .._identity.weights import Checksums, Weights
 from ._internals import release
 from ._internals.registry import check_hooks
 from ._internals.scheduler import SchedulerView, from_all_ranks, from_control_group
-from ._memory import has_second_source, is_plain, loaded_checksum
+from ._memory import current_checksum, current_signs, has_second_source, is_plain, loaded_checksum
 from ._metrics import set_unshared
 from ._mode import report_off
 from ._options import SGLangOptions
@@ -278,8 +276,8 @@ class WeightWatcher:
         if runtime_context.get_exec().moe.enable_eplb:
             return False  # It moves experts between the ranks, which changes no page.
         if isinstance(self._own_state, Signs):
-            return signs_of(tensors_of(scheduler.models())) != self._own_state
-        return or_else(lambda: _full_checksum(scheduler.models()), None) != self._own_state
+            return current_signs(scheduler.models()) != self._own_state
+        return or_else(lambda: current_checksum(scheduler.models()), None) != self._own_state
 
     def _verify(self) -> None:
         """The weights are complete, so their checksums decide the keys."""
@@ -312,8 +310,8 @@ class WeightWatcher:
             return _NO_CHECKSUMS, self._pending_version
         own = None
         if self._can_compare:
-            own = or_else(lambda: _full_checksum(scheduler.models()), None)
-        self._own_state = own or or_else(lambda: signs_of(tensors_of(scheduler.models())), None)
+            own = or_else(lambda: current_checksum(scheduler.models()), None)
+        self._own_state = own or or_else(lambda: current_signs(scheduler.models()), None)
         if not self._can_compare:
             return _NO_CHECKSUMS, self._pending_version
         checksums, versions = zip(*from_control_group((own, self._pending_version)), strict=True)
@@ -349,13 +347,6 @@ class WeightWatcher:
             self.has_private_keys = not self._weights.is_named
         self.off_reason = reason
         set_unshared()
-
-
-def _full_checksum(models: list[Any]) -> bytes | None:
-    """None if it would miss some weights."""
-    if not covers_all_weights(models):
-        return None
-    return checksum(models)
 
 
 WEIGHTS = WeightWatcher()

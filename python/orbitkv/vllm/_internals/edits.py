@@ -11,10 +11,11 @@ from typing import Any, NamedTuple
 
 from ..._identity.code_identity import Code, describe_code
 from ..._identity.model_edits import ModelEdits, Writer
+from ..._identity.model_parts import Parts
 from ..._identity.moving_weights import EXPERTS, MovingWeights
 from ..._identity.unknown import REPORTED, Unknown
 from ..._identity.weight_checksum import checksum, covers_all_weights
-from ..._identity.weight_signs import Signs, signs_of, tensors_of, uncounted
+from ..._identity.weight_signs import Signs
 from .lora_watch import adapter_watches
 
 _edits: weakref.WeakKeyDictionary[Any, ModelEdits] = weakref.WeakKeyDictionary()
@@ -64,7 +65,7 @@ def hand_over(worker: Any, past: Writer, upcoming: Writer, is_idle: bool, is_sha
     """If `is_shared`, a program may have written to the weights even during the engine's steps."""
     for watch in adapter_watches(worker):
         watch.hand_over(past, upcoming, is_idle)
-    _edits_of(worker).note(models_of(worker), past)
+    _edits_of(worker).note(models_of(worker), past, is_idle)
     if worker in _moving:
         writer = Writer.PROGRAM if is_shared and past is Writer.ENGINE else past
         _moving[worker].note(models_of(worker), writer)
@@ -72,9 +73,11 @@ def hand_over(worker: Any, past: Writer, upcoming: Writer, is_idle: bool, is_sha
 
 @_or_else(Look(Signs([], []), 0, has_foreign_code=True, lacks_counters=False))
 def look(worker: Any) -> Look:
-    models, edits = models_of(worker), _edits_of(worker)
-    tensors, has_code = tensors_of(models), edits.has_foreign_code(models)
-    return Look(signs_of(tensors), edits.writes, has_code, bool(uncounted(tensors)))
+    """Call hand_over() first."""
+    edits = _edits_of(worker)
+    parts = edits.parts(models_of(worker))
+    has_code = edits.has_foreign_code(parts)
+    return Look(parts.weights.signs(), edits.writes, has_code, parts.weights.lacks_counters)
 
 
 @_or_else((b"", False, True))
@@ -83,7 +86,7 @@ def checksum_with_edits(worker: Any) -> tuple[bytes, bool, bool]:
     models, edits = models_of(worker), _edits_of(worker)
     found = _moving[worker].checksum(models) if worker in _moving else checksum(models)
     found += edits.checksum(models)
-    return found, covers_all_weights(models), edits.has_foreign_code(models)
+    return found, covers_all_weights(models), edits.has_foreign_code(Parts(models))
 
 
 def _edits_of(worker: Any) -> ModelEdits:

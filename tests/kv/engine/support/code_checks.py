@@ -7,13 +7,15 @@ import shutil
 import sys
 import threading
 import types
+import weakref
 from pathlib import Path
 from unittest import mock
 
 import torch
 
 from orbitkv._identity.code_identity import Code, describe_code, identity_of_ranks
-from orbitkv._identity.model_edits import ModelEdits
+from orbitkv._identity.model_edits import ModelEdits, Writer
+from orbitkv._identity.model_parts import Parts
 
 FOLDER = Path(sys.argv[1])
 LAYER = """
@@ -180,8 +182,52 @@ def check_later_changes():
     edits, found = ModelEdits([model]), []
     for change in (tuple, steering.vector.neg_, steering.vector.neg_, hook.remove):
         change()
-        found.append(edits.has_foreign_code([model]))
+        found.append(edits.has_foreign_code(Parts([model])))
     assert found == [False, True, False, True]
+
+
+def check_a_busy_engine_walks_its_model_only_after_an_edit():
+    class Layer(torch.nn.Linear):
+        pass
+
+    def constant(number):
+        return torch.nn.Parameter(torch.tensor([number]), requires_grad=False)
+
+    model = torch.nn.Sequential(Layer(2, 2), torch.nn.Identity())
+    layer, edits = model[0], ModelEdits([model])
+    layer.gain, layer.epsilon, layer.table = constant(1.0), 0.5, torch.ones(3)
+
+    def parts():
+        edits.note([model], Writer.PROGRAM, is_idle=False)
+        return edits.parts([model])
+
+    for change in (
+        lambda: setattr(layer, "gain", constant(1.0)),
+        lambda: setattr(layer, "epsilon", 0.25),
+        lambda: setattr(layer, "table", torch.ones(3)),
+        lambda: setattr(layer, "forward", torch.neg),
+        lambda: setattr(Layer, "forward", torch.neg),
+        lambda: setattr(model[1], "__class__", torch.nn.ReLU),
+        lambda: model[1].register_buffer("first", torch.ones(1)),
+        lambda: model.append(torch.nn.Identity()),
+        lambda: layer.register_forward_pre_hook(print),
+        lambda: torch.nn.modules.module.register_module_forward_hook(print),
+    ):
+        before = parts()
+        assert parts() is before
+        handle = change()
+        assert parts() is not before
+    handle.remove()
+
+    for write in layer.weight.data.neg_, lambda: setattr(layer.weight, "data", -layer.weight.data):
+        before, signs = parts(), parts().weights.signs()
+        write()
+        assert parts() is before and before.weights.signs().samples != signs.samples
+
+    del before
+    edits.note([model], Writer.ENGINE, is_idle=True)
+    old, layer.weight = weakref.ref(layer.weight), constant(2.0)
+    assert old() is None
 
 
 def check_ranks():
@@ -198,5 +244,6 @@ check_files_that_change_after_the_import()
 check_transformers()
 check_captured_values()
 check_later_changes()
+check_a_busy_engine_walks_its_model_only_after_an_edit()
 check_ranks()
 print("passed")

@@ -16,6 +16,7 @@ from sglang.srt.environ import EnvField, envs
 from sglang.srt.mem_cache.device_pool_info import MambaStateBufferInfo
 from sglang.srt.server_args import ServerArgs
 
+from orbitkv.sglang import _memory
 from orbitkv.sglang._identity import engine_identity
 from orbitkv.sglang._settings import ARGUMENTS, ENVIRONMENT
 
@@ -86,4 +87,23 @@ for setting in ("quantization_param_path", "decrypted_draft_config_file", *ARGUM
     first = with_file(setting, "named.json", '{"scale": 1}')
     assert with_file(setting, "named.json", '{"scale": 2}') != first, setting
     assert with_file(setting, "copy.json", '{"scale": 1}') == first, setting
+
+
+def in_memory(model):
+    models = [model]
+    loaded = _memory.is_plain(models), _memory.loaded_checksum(models) is not None
+    return loaded, _memory.current_checksum(models), _memory.current_signs(models)
+
+
+for is_paged in False, True:
+    attach(enable_paged_experts=is_paged)
+    layer = torch.nn.ModuleDict({name: torch.nn.Linear(2, 2) for name in ("experts", "gate")})
+    model, states = torch.nn.Sequential(layer), []
+    for written in None, layer.experts, layer.gate:
+        if written:
+            written.weight.data.neg_()
+        states.append(in_memory(model))
+    assert states[0][0] == (not is_paged, not is_paged)
+    for first, after_experts, after_gate in list(zip(*states, strict=True))[1:]:
+        assert (after_experts == first) == is_paged and after_gate != after_experts
 print("passed")

@@ -44,9 +44,9 @@ def count_samples(engine, prompt):
 
     params, samples, hits = SamplingParams(max_tokens=20, ignore_eos=True), [], []
     for _ in range(2):
-        with mock.patch.object(internals, "signs_of", wraps=internals.signs_of) as signs_of:
+        with mock.patch.object(internals, "look", wraps=internals.look) as look:
             outputs = engine.llm.generate([{"prompt_token_ids": prompt}], params, use_tqdm=False)
-        samples.append(signs_of.call_count)
+        samples.append(look.call_count)
         hits.append(outputs[0].num_cached_tokens)
     return {"samples": samples, "cached": hits[0]}
 
