@@ -1,4 +1,4 @@
-"""The KV cache manager's rows of src/server/README.md; see listeners.py.
+"""The KV cache manager's rows of docs/reference/listeners.md; see listeners.py.
 
 The engine here writes to the channel itself, so that it can send what liborbitkv never would.
 """

@@ -1,4 +1,4 @@
-"""The rows of src/server/README.md as the test of that table drives them.
+"""The rows of docs/reference/listeners.md as the test of that table drives them.
 
 A row is a subclass of Listener. Those of the KV cache manager are in kv_listeners.py.
 """

@@ -1,4 +1,4 @@
-"""Every listener of both daemons keeps the limits of src/server/README.md."""
+"""Every listener of both daemons keeps the limits of docs/reference/listeners.md."""
 
 import contextlib
 import re
@@ -101,7 +101,7 @@ def test_limit(row, check, case, tmp_path):
 
 
 def test_each_row_of_the_table_is_tested():
-    page = Path(ROOT, "src/server/README.md").read_text()
+    page = Path(ROOT, "docs/reference/listeners.md").read_text()
     assert re.findall(r"^\| \*\*(.+?)\*\*", page, re.M) == [row.row for row in ROWS]
     for row in ROWS:
         assert {"hog", "oversized", "costly"} <= {name.partition("_")[0] for name in dir(row)}

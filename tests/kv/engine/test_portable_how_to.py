@@ -37,7 +37,7 @@ def reply_to(command):
 
 @pytest.mark.alone
 def test_sglang_continues_what_three_ranks_of_vllm_have_computed(tmp_path):
-    page = (ROOT / "tests/kv/engine/README.md").read_text()
+    page = (ROOT / "docs/how-to/without-a-gpu.md").read_text()
     start_a, start_b, ask_a, ask_b = re.findall(r"^```sh\n(.*?)^```", page, re.M | re.S)
     with (
         two_managers(tmp_path) as (kv, a, b),

@@ -9,7 +9,7 @@ from kvharness import ROOT
 
 @pytest.mark.parametrize(
     "page",
-    ["docs/reference/kv/api.md", "docs/reference/kv/hints.md", "python/orbitkv/_client/README.md"],
+    ["docs/reference/kv/api.md", "docs/reference/kv/hints.md", "docs/reference/kv/adapters.md"],
 )
 def test_example(manager, page, capsys, monkeypatch):
     examples = re.findall(r"```python\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
