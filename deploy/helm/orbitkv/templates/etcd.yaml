@@ -10,9 +10,10 @@ when the manager's image has another etcd, or etcd_credentials.py needs a newer 
 {{- $image := include "orbitkv.image" . }}
 {{- $live := (lookup "apps/v1" "Deployment" .Release.Namespace (printf "%s-etcd" .Release.Name)) | default dict }}
 {{- if and (dig "status" "availableReplicas" 0 $live) (eq (dig "metadata" "annotations" "orbitkv/etcd-revision" "1" $live) $revision) }}
-{{- $running := (first $live.spec.template.spec.initContainers).image }}
-{{- if hasPrefix (printf "%s:" .Values.image.repository) $running }}
-{{- $image = $running }}
+{{- range $live.spec.template.spec.initContainers }}
+{{- if hasPrefix (printf "%s:" $.Values.image.repository) .image }}
+{{- $image = .image }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- with $etcd.imageTag }}
