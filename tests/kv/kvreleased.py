@@ -20,6 +20,7 @@ FORMATS = {
     "7203f61": {"ssd", "shared"},
     "e8d8fe0": {"ssd", "shared", "portable"},
     "d0ba52f7": {"ssd", "shared", "portable"},
+    "abdd5f60": {"ssd", "shared", "portable"},
 }
 SETUPS = {"standalone": "a", "cluster": "ab"}
 ENDINGS = ("clean", "killed")

@@ -19,7 +19,7 @@ from sglang_servers import (
 
 pytestmark = pytest.mark.alone
 
-RELEASE = "d0ba52f7"
+RELEASE = "abdd5f60"
 HIT = 5 * 64
 
 

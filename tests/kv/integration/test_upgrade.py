@@ -1,6 +1,7 @@
 """Rolling upgrades: this build beside the last release."""
 
 import itertools
+import json
 import os
 import socket
 import subprocess
@@ -25,7 +26,6 @@ from test_cli import run
 
 import orbitkv
 
-OLDER = "orbitkv_membership_older_members"
 ENGINE = """
 import sys, orbitkv
 with orbitkv.connect(sys.argv[1], timeout=30) as cache:
@@ -38,7 +38,7 @@ with orbitkv.connect(sys.argv[1], timeout=30) as cache:
 @pytest.fixture(scope="session")
 def last_release():
     subprocess.run([ROOT / "tools/build-previous", "kv"], check=True, timeout=3600)
-    return ROOT / ".deps/previous-kv-0.7"
+    return ROOT / ".deps/previous-kv-0.8"
 
 
 def older_binary(previous):
@@ -87,7 +87,7 @@ def test_engines_and_managers_of_both_releases_work_together(kv, last_release, m
 
 
 @pytest.mark.parametrize("placement", ["fixed", pytest.param("auto", marks=pytest.mark.long)])
-def test_a_rolling_upgrade_keeps_the_ssds_and_ends_in_one_cluster(kv, last_release, placement):
+def test_a_rolling_upgrade_keeps_the_ssds_and_the_sharing(kv, last_release, placement):
     etcd, chains = kv.etcd(new=True), {}
     flags = [*PATIENT[:2], f"--catalog-placement={placement}", "--drain-timeout-secs=0"]
     managers = [
@@ -101,20 +101,28 @@ def test_a_rolling_upgrade_keeps_the_ssds_and_ends_in_one_cluster(kv, last_relea
         chains[manager] = new_chain(manager, 40)
         empty_pool(manager)
 
-    for count, upgraded in enumerate(managers, 1):
+    for upgraded in managers:
         start_as(upgraded, manager_binary())
-        upgraded.wait_metric(OLDER, len(managers) - count)
+        wait_members(*managers)
         for manager, (keys, data) in chains.items():
             with manager.connect() as client:
                 assert restored(client.namespace("model", KIB), keys) == data
-        if count == 1:
-            assert "b (of another release)" in run(upgraded, "drop", "0" * 64).stderr
-            assert "b (another release)" in run(upgraded, "status").stdout
-    wait_members(*managers)
-    wait_settled(managers)
-    for source, reader in itertools.permutations(managers, 2):
-        read_new_chain(source, reader)
+        wait_settled(managers)
+        for source, reader in itertools.permutations(managers, 2):
+            read_new_chain(source, reader)
     assert run(managers[0], "status").returncode == 0
+
+
+def test_a_member_with_another_protocol_is_named(kv):
+    etcd = kv.etcd(new=True)
+    a, key = kv.member(etcd, "a", "a", *PATIENT), "/orbitkv/v1/orbitkv/members/"
+    record = json.loads(etcd.entries(key)[key + "a"]["value"]) | {"version": 1, "node_id": "b"}
+    record["owner"] = {"endpoint": f"127.0.0.1:{kv.reserve_port()}", "incarnation": "b" * 32}
+    lease = etcd.call("lease/grant", TTL=600)["ID"]
+    etcd.call("kv/put", key=f"{key}b".encode(), value=json.dumps(record).encode(), lease=lease)
+    a.wait_metric("orbitkv_membership_older_members", 1)
+    assert "b (of another release)" in run(a, "drop", "0" * 64).stderr
+    assert "b (another release)" in run(a, "status").stdout
 
 
 @pytest.mark.parametrize(("oldest", "newest", "accepted"), [(1, 0, 1), (1, 5, 1), (2, 5, 0)])
@@ -146,9 +154,8 @@ def test_an_engine_names_a_manager_that_is_too_old(kv):
 
 
 @pytest.mark.long
-def test_managers_of_0_8_share_blocks_and_drops_with_these(kv):
-    subprocess.run([ROOT / "tools/build-previous", "kv", "0.8"], check=True, timeout=3600)
-    older, etcd = older_binary(ROOT / ".deps/previous-kv-0.8"), kv.etcd()
+def test_managers_of_both_releases_share_blocks_and_drops(kv, last_release):
+    older, etcd = older_binary(last_release), kv.etcd()
     flags = [*PATIENT, "--drain-timeout-secs=0"]
     a, b = (kv.member(etcd, n, "a", *flags, *ssd(kv.directory / n), start=False) for n in "ab")
     keys, data = hashes(4), payload(4 * KIB)

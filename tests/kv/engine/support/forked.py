@@ -6,7 +6,7 @@ import kinds
 from engines import FORKING, Driven, private_network
 from kvharness import ROOT
 
-RELEASE = "d0ba52f7"
+RELEASE = "abdd5f60"
 
 
 class Forked:
