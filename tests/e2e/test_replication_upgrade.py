@@ -14,9 +14,13 @@ from test_replication_recovery import read, values, wait_for_copies, write
 HEARTBEATS = "ocache_cluster_heartbeats_total"
 
 
-def check_start(nodes, factor):
-    wanted = BEFORE | MISSED
-    for node in form(nodes):
+def check_start(nodes, factor, has_table):
+    """At factor 1, a stand-in that returns after the owner drops what it held for that one."""
+    wanted, first = BEFORE | MISSED, 2 if has_table else 3
+    start_together(nodes[:first])
+    start_together(nodes[first:])
+    all_joined(nodes)
+    for node in nodes:
         assert read(node, wanted) == wanted
     wait_for_copies(nodes, wanted, factor)
     wanted = write(nodes[0], values("upgraded"))
@@ -26,7 +30,7 @@ def check_start(nodes, factor):
 def recorded():
     for commit in RECORDED:
         for name, factor in archives(commit).items():
-            in_ci = commit == "d0ba52f7" and not name.endswith("killed")
+            in_ci = commit == "abdd5f60" and not name.endswith("killed")
             yield pytest.param(commit, name, factor, marks=[] if in_ci else [pytest.mark.long])
 
 
@@ -41,7 +45,7 @@ def test_recorded_directories(tmp_path, commit, name, factor):
     for node in nodes if name.endswith("killed") else ():
         booted(node, tmp_path, boot_id(data / "n0"))  # Another id means a power loss.
     try:
-        check_start(nodes, factor)
+        check_start(nodes, factor, has_table=commit == "abdd5f60")
     finally:
         close_all(nodes)
 
