@@ -4,9 +4,9 @@ import pathlib
 import shutil
 
 import pytest
-from cluster import LONG_LEASE, all_joined, start_together, stop_all
+from cluster import LONG_LEASE, all_joined, free_ports, start_together, stop_all
 from harness import wait_for
-from history import close_all, replicas
+from history import Replica, close_all, replicas
 from test_replication_admin import cli_of
 
 KEYS = [f"{i}/key" for i in range(60)]
@@ -37,6 +37,10 @@ def write(node, value):
 def read(node):
     with node.client() as client:
         return {client.find(key) for key in KEYS}
+
+
+def reason(node):
+    return node.readiness()[1].get("reason", "")
 
 
 @pytest.mark.parametrize(("rejoin", "found"), [("sync", None), ("keep", b"old")])
@@ -72,10 +76,36 @@ def test_nodes_that_have_moved_need_unique_ids(nodes, unique):
         node.args += ["-node-id-unique"] if unique else []
         node.start(wait_ready=False)
     if not unique:
-        wait_for(lambda: "-node-id-unique" in survivor.readiness()[1].get("reason", ""), 90, "why")
+        wait_for(lambda: "-node-id-unique" in reason(survivor), 90, "why")
         assert cli_of(survivor)("cluster", "recover").returncode == 0
     all_joined(nodes)
     assert read(survivor) == {None if unique else b"old"}
+
+
+def test_emptied_nodes_wait_for_all_their_seeds(nodes, tmp_path):
+    """The silent one may have joined and taken over while the survivor was cut off."""
+    *lost, survivor = nodes
+    form(nodes)
+    write(survivor, b"old")
+    args = ("-replication-factor", "3", "-workers", "1", *LONG_LEASE)
+    silent = Replica(tmp_path / "silent", "silent", free_ports(1)[0], [survivor.gossip], *args)
+    seeds = ",".join(f"127.0.0.1:{node.gossip}" for node in [*nodes, silent])
+    for node in lost:
+        node.kill()
+    for node in lost:
+        shutil.rmtree(node.directory)
+        node.args += ["-seeds", seeds]
+        node.start(wait_ready=False)
+    wait_for(lambda: "not all its -seeds answer" in reason(survivor), 90, "the survivor's reason")
+    named = f"the seed 127.0.0.1:{silent.gossip}: it does not answer"
+    wait_for(lambda: all(named in reason(node) for node in lost), 90, "the seed's name")
+    assert not any(node.ready() for node in nodes)
+    try:
+        silent.start(wait_ready=False)
+        all_joined([*nodes, silent])
+        assert read(survivor) == {None}
+    finally:
+        close_all([silent])
 
 
 def test_recover_says_what_it_drops_and_can_keep_it(nodes):
@@ -110,7 +140,7 @@ def test_a_damaged_vote_file_is_noticed(nodes):
         file.write(b"junk")
     for node in (first, second):
         node.start(wait_ready=False)
-    wait_for(lambda: "needs every voter" in first.readiness()[1].get("reason", ""), 90, "why")
+    wait_for(lambda: "needs every voter" in reason(first), 90, "why")
     third.start(wait_ready=False)
     all_joined(nodes)
     assert read(first) == {b"kept"}

@@ -185,7 +185,7 @@ enum oc_seeds {
     OC_SEEDS_NONE,    /* this node has none */
     OC_SEEDS_RUNNING, /* each is among the contacts now, so none is a node that has gone */
 };
-/* It matters until there is a table. */
+/* It matters until there is a table, and while this node refuses requests. */
 void oc_replica_set_seeds(struct oc_replica *r, enum oc_seeds seeds);
 #define OC_REPLICA_REASON_MAX 512u
 /* Whether this node refuses requests because it is out of touch with its cluster. The reason needs

@@ -171,19 +171,24 @@ static bool is_sought_family(const struct oc_membership *m, const struct oc_swim
     return addr->len == m->own.len || !m->sought_own_family;
 }
 
-static bool do_seeds_run(const struct oc_membership *m) {
+static const struct oc_swim_addr *find_dead_seed(const struct oc_membership *m) {
     for (size_t i = 0; i < m->resolved_count; i++) {
         if (is_sought_family(m, &m->sought[i]) && !oc_swim_is_live_at(m->swim, &m->sought[i])) {
-            return false;
+            return &m->sought[i];
         }
     }
-    return true;
+    return NULL;
+}
+
+static void name_silent_seed(const struct oc_swim_addr *seed, char *ret_why, size_t size) {
+    char addr[OC_SWIM_ADDR_TEXT_MAX];
+
+    (void)oc_swim_addr_format(addr, seed);
+    (void)snprintf(ret_why, size, "waiting for the seed %s: it does not answer", addr);
 }
 
 /* Whether the seeds keep this node from founding a cluster, and why. */
 static bool awaits_seeds(struct oc_membership *m, char *ret_why, size_t size) {
-    char addr[OC_SWIM_ADDR_TEXT_MAX];
-
     for (; m->sought_count > 0; m->sought_count--) {
         const struct oc_swim_addr *last = &m->sought[m->sought_count - 1];
 
@@ -199,8 +204,7 @@ static bool awaits_seeds(struct oc_membership *m, char *ret_why, size_t size) {
         (void)snprintf(ret_why, size, "waiting for the seed %.110s: it does not resolve",
                        m->unresolved);
     } else if (m->sought_count > 0) {
-        (void)oc_swim_addr_format(addr, &m->sought[m->sought_count - 1]);
-        (void)snprintf(ret_why, size, "waiting for the seed %s: it does not answer", addr);
+        name_silent_seed(&m->sought[m->sought_count - 1], ret_why, size);
     } else if (m->resolved_count == 0) {
         (void)snprintf(ret_why, size, "waiting for the name server to resolve -seeds");
     } else if (m->cfg.options.seeds_complete && !m->join.listed) {
@@ -218,11 +222,15 @@ void oc_join_review_seeds(struct oc_membership *m) {
     char addr[OC_SWIM_ADDR_TEXT_MAX];
 
     m->stats.found_seeds = !awaits_seeds(m, why, sizeof m->stats.awaited);
-    m->stats.seeds_run = founds && m->stats.found_seeds && do_seeds_run(m);
+    const struct oc_swim_addr *dead = founds && m->stats.found_seeds ? find_dead_seed(m) : NULL;
+
+    m->stats.seeds_run = founds && m->stats.found_seeds && dead == NULL;
     if (j->foreign.len > 0 && (j->state == OC_JOIN_WAITING || founds)) {
         (void)oc_swim_addr_format(addr, &j->foreign);
         (void)snprintf(why, sizeof m->stats.awaited,
                        "waiting for %s: it belongs to another cluster; correct -seeds", addr);
+    } else if (dead != NULL) {
+        name_silent_seed(dead, why, sizeof m->stats.awaited);
     } else if (!founds || m->stats.found_seeds) {
         why[0] = 0;
     }
@@ -242,9 +250,10 @@ void oc_join_follow_home(struct oc_membership *m) {
 
 void oc_join_tick(struct oc_membership *m) {
     uint64_t now_ns = oc_membership_now(m).mono_ns;
+    bool awaits = !m->stats.found_seeds || (m->join.home == 0 && !m->stats.seeds_run);
 
-    /* Gossip asks only about once a minute, and a new cluster waits for all its seeds. */
-    if (atomic_load(&m->held) && !m->stats.found_seeds) {
+    /* Gossip asks only about once a minute, and a node with a new disk waits for all its seeds. */
+    if (atomic_load(&m->held) && awaits) {
         oc_membership_look(m);
     }
     if (m->stats.awaited[0] != 0 && m->join.foreign.len == 0 && now_ns >= m->join.seed_warning_ns) {

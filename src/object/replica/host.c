@@ -245,7 +245,7 @@ static void tick(struct oc_replication *rep) {
         rep->unwritable = !rep->unwritable;
         oc_replica_set_writable(io->replica, !rep->unwritable);
     }
-    if (io->layout == NULL) {
+    if (io->layout == NULL || atomic_load(&rep->withdrawn)) {
         oc_replica_set_seeds(io->replica, seeds_of(rep));
     }
     oc_replica_tick(io);

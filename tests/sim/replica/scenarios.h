@@ -95,6 +95,7 @@ void crash_during_a_restart(void);
 void crash_after_a_scale_in(void);
 void return_with_empty_disks(void);
 void return_empty_under_reused_ids(void);
+void lose_the_disks_beside_new_nodes(void);
 void lose_the_disks_of_former_voters(void);
 void start_with_a_damaged_vote(void);
 void recover_with_the_values(void);

@@ -590,6 +590,8 @@ const struct script sim_scripts[] = {
     SCRIPT(lose_power_everywhere, 3, 4, 0),
     SCRIPT(lose_power_with_hints, 2, 3, 0),
     SCRIPT(lose_power_with_syncs, 3, 3, 0),
+    SCRIPT(lose_the_disks_beside_new_nodes, 1, 3, 0),
+    SCRIPT(lose_the_disks_beside_new_nodes, 2, 3, 0),
     SCRIPT(lose_the_disks_of_former_voters, 2, 4, 0),
     SCRIPT(miss_the_end_of_a_drain, 3, 5, 0),
     SCRIPT(miss_the_end_of_a_join, 1, 3, 0),

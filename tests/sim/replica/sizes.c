@@ -138,6 +138,30 @@ void lose_the_disks_of_former_voters(void) {
     expect_service(&sim.nodes[3], false);
 }
 
+/* Node 3 is cut off while nodes 4 and 5 take over. Only the seeds of the emptied nodes tell of
+ * them.
+ */
+void lose_the_disks_beside_new_nodes(void) {
+    begin_overlap();
+    cut_in_two(1u << 3);
+    for (uint32_t i = 4; i <= 5; i++) {
+        start(&sim.nodes[i]);
+        await(&sim.nodes[i], true);
+    }
+    sim_world_run(sim.heartbeat_ms + 2000);
+    stop(&sim.nodes[1]);
+    stop(&sim.nodes[2]);
+    heal();
+    cut_in_two(1u << 4 | 1u << 5);
+    for (uint32_t i = 1; i <= 2; i++) {
+        sim_node_erase(&sim.nodes[i]);
+        start(&sim.nodes[i]);
+    }
+    sim_world_run(sim.heartbeat_ms + 20000);
+    expect_service(&sim.nodes[4], true);
+    expect_service(&sim.nodes[3], false);
+}
+
 /* Node 2 may have helped node 1 to choose a table, so it must not help node 3 to choose another. */
 void start_with_a_damaged_vote(void) {
     begin_overlap();

@@ -312,6 +312,7 @@ int oc_vote_load(struct oc_members *m, struct oc_span file, bool damaged);
 enum oc_recovery { OC_RECOVER_KEEP_VALUES, OC_RECOVER_DROP_DOUBTED, OC_RECOVER_DROP_ALL };
 
 bool oc_recover_succeeds_a_member(const struct oc_members *m); /* see OC_HELLO_SUCCESSOR */
+bool oc_recover_awaits_seeds(const struct oc_members *m);      /* see OC_HELLO_AWAITS_SEEDS */
 /* Starts the cluster again if its majority has provably ended, and that is this node's turn. */
 void oc_recover_review(struct oc_members *m);
 

@@ -50,6 +50,20 @@ bool oc_recover_succeeds_a_member(const struct oc_members *m) {
     return m->r->cfg.unique_id || (oc_span_equal(former->row.addr, addr) && is_ip_address(addr));
 }
 
+/* The lost voters may have passed their votes to nodes that joined after our table. Only the seeds
+ * of their successors can still name those nodes, so a restart waits for them as a founding does.
+ */
+bool oc_recover_awaits_seeds(const struct oc_members *m) {
+    return oc_recover_succeeds_a_member(m) && m->seeds != OC_SEEDS_RUNNING &&
+           m->seeds != OC_SEEDS_NONE;
+}
+
+static bool may_succeed(const struct oc_members *m, const struct peer *peer) {
+    uint64_t flags = oc_flags_of(m, peer);
+
+    return (flags & OC_HELLO_SUCCESSOR) != 0 && (flags & OC_HELLO_AWAITS_SEEDS) == 0;
+}
+
 /* The one node that may restart the cluster, or NULL. Members without a vote must answer too: the
  * lost voters may have passed their votes to them in tables that we have not seen. */
 static const struct peer *find_restarter(const struct oc_members *m) {
@@ -66,7 +80,7 @@ static const struct peer *find_restarter(const struct oc_members *m) {
         }
         if (survives(m, peer)) {
             survivor = survivor != NULL ? survivor : peer;
-        } else if (listed && (oc_flags_of(m, peer) & OC_HELLO_SUCCESSOR) == 0) {
+        } else if (listed && !may_succeed(m, peer)) {
             return NULL;
         } else if (listed) {
             successor = successor != NULL ? successor : peer;

@@ -321,6 +321,7 @@ static uint64_t find_flags(const struct oc_members *m, uint64_t now_ns) {
         {OC_HELLO_FALLBACK, m->fallback || (m->had_fallback && !oc_has_table(m))},
         {OC_HELLO_MAY_FOUND, oc_found_may(m)},
         {OC_HELLO_SUCCESSOR, oc_recover_succeeds_a_member(m)},
+        {OC_HELLO_AWAITS_SEEDS, oc_recover_awaits_seeds(m)},
         {OC_HELLO_LONE, oc_has_table(m) && m->table->count == 1},
     };
     uint64_t all = oc_vote_flags(m, now_ns);

@@ -88,6 +88,9 @@ static const char *cause_of(const struct oc_members *m, const struct peer *peer)
     if (!oc_has_table(m)) {
         return "it has not reached the same nodes and all its seeds";
     }
+    if ((peer->heard.flags & OC_HELLO_AWAITS_SEEDS) != 0) {
+        return "it has lost its data directory, and not all its -seeds answer";
+    }
     if (!oc_is_reached(m, peer)) {
         return (peer->heard.flags & OC_HELLO_SUCCESSOR) != 0
                    ? "it has lost its data directory"
