@@ -57,7 +57,7 @@ def test_an_operator_keeps_the_values(cluster):
     assert "nod4 is not a member" in cli.fails(*KEEP, "node3,nod4")
     refusal = error_of(lambda: call(a, "KeepValues", node_id="node1"))
     assert refusal[0] == grpc.StatusCode.FAILED_PRECONDITION
-    # One member's word does not stand for the other's.
+    # Accepting the loss of one member's hints does not cover the other's.
     call(b, "KeepValues", node_id="node3")
     assert (len(members(a)), None in read(a, hidden).values()) == (5, True)
     done = cli(*KEEP, "node3,node4")

@@ -344,7 +344,7 @@ static void choose_primary(struct walk *w, struct oc_plan *p) {
 }
 
 /* Each party of a write keeps a hint for those that it skipped. So the doubt about members that are
- * down ends with the word of a witness that every write of the key had to reach. */
+ * down ends with the hints of a witness that every write of the key had to reach. */
 static uint64_t find_doubt(struct walk *w, const struct oc_plan *p) {
     const struct oc_layout *l = w->l;
     uint64_t doubt_seq = 0;

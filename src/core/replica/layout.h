@@ -14,7 +14,7 @@
 #define OC_NO_MEMBER    UINT32_MAX
 #define OC_NOT_HELD     UINT64_MAX
 
-/* Within one `birth` a role only advances. The numbers of both enums are on the wire. */
+/* For one `directory_id` a role only advances. The numbers of both enums are on the wire. */
 enum oc_role {
     OC_ROLE_JOINING, /* receives writes and copies, owns nothing yet */
     OC_ROLE_FULL,

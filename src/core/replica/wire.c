@@ -53,7 +53,7 @@ static const struct wire_field row_fields[] = {
     BYTES(oc_row, addr, OC_RING_TEXT_MAX),
     BYTES(oc_row, zone, OC_RING_TEXT_MAX),
     BYTES(oc_row, tokens, UINT64_C(4) * TOKENS_MAX),
-    NUMBER(oc_row, birth, OC_STAMP_MAX),
+    NUMBER(oc_row, directory_id, OC_STAMP_MAX),
     NUMBER(oc_row, seq, OC_STAMP_MAX),
     NUMBER(oc_row, role, OC_ROLE_REMOVED),
     NUMBER(oc_row, presence, OC_PRESENCE_STOPPED),
@@ -100,14 +100,14 @@ static const struct wire_field hello_fields[] = {
     NUMBER(oc_hello, flags, UINT64_MAX),
     NUMBER(oc_hello, cluster, UINT64_MAX),
     NUMBER(oc_hello, lease_ms, OC_LEASE_MAX_MS),
-    NUMBER(oc_hello, to_birth, OC_STAMP_MAX),
+    NUMBER(oc_hello, to_directory_id, OC_STAMP_MAX),
     NUMBER(oc_hello, factor, OC_FACTOR_MAX),
-    NUMBER(oc_hello, birth, OC_STAMP_MAX),
+    NUMBER(oc_hello, directory_id, OC_STAMP_MAX),
     [16 - 1] = NUMBER(oc_hello, term, OC_STAMP_MAX),
     NUMBER(oc_hello, progress.stamp, OC_STAMP_MAX),
     NUMBER(oc_hello, to_progress.stamp, OC_STAMP_MAX),
     NUMBER(oc_hello, reset_at, OC_STAMP_MAX),
-    NUMBER(oc_hello, circle, UINT64_MAX),
+    NUMBER(oc_hello, bootstrap_hash, UINT64_MAX),
     NUMBER(oc_hello, progress.put_seq, UINT64_MAX),
     NUMBER(oc_hello, to_progress.put_seq, UINT64_MAX),
     NUMBER(oc_hello, to_run, UINT64_MAX),
@@ -139,7 +139,7 @@ static const struct wire_field record_fields[] = {
     NUMBER(oc_journal_record, purged_stamp, OC_STAMP_MAX),
     [28 - 1] = BYTES(oc_journal_record, table, UINT32_MAX),
     BYTES(oc_journal_record, doubts, UINT32_MAX),
-    NUMBER(oc_journal_record, birth, OC_STAMP_MAX),
+    NUMBER(oc_journal_record, directory_id, OC_STAMP_MAX),
     NUMBER(oc_journal_record, absent_seq, UINT64_MAX),
     NUMBER(oc_journal_record, lost_stamp, OC_STAMP_MAX),
     NUMBER(oc_journal_record, unordered, 1),
@@ -237,7 +237,7 @@ static bool is_valid(enum oc_wire_type type, const void *message) {
                (item->op != OC_ITEM_WRITE || item->kind == OC_COPY_VALUE || item->value.len == 0);
     case OC_WIRE_ROW:
         return oc_ring_id_ok(row->id) && row->tokens.len % 4 == 0 && row->wanted_factor > 0 &&
-               row->birth != 0 && oc_ring_id_ok(row->addr) &&
+               row->directory_id != 0 && oc_ring_id_ok(row->addr) &&
                (row->zone.len == 0 || oc_ring_id_ok(row->zone));
     case OC_WIRE_HELLO:
         return hello->protocol == OC_HELLO_PROTOCOL && hello->factor > 0 &&

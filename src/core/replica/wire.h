@@ -89,13 +89,13 @@ struct oc_reply {
     struct oc_progress progress; /* the member's, once it has what the item changes */
 };
 
-/* A row of the member table. A node's *wish* is its own row as it would like it to be. */
+/* A row of the member table. A node announces the *desired* state of its own row. */
 struct oc_row {
     struct oc_span id, addr, zone, tokens;
-    uint64_t birth; /* identifies the data directory; a node that was removed takes a new one */
-    uint64_t run;   /* identifies the process */
-    uint64_t seq;   /* counts the wishes of that process */
-    uint64_t role;  /* enum oc_role */
+    uint64_t directory_id; /* of the data directory; a node that was removed takes a new one */
+    uint64_t run;          /* identifies the process */
+    uint64_t seq;          /* counts the desired rows of that process */
+    uint64_t role;         /* enum oc_role */
     uint64_t presence;
     uint64_t wanted_factor;
     uint64_t lease_ms; /* the longest that it grants */
@@ -105,7 +105,7 @@ struct oc_row {
     /* The epoch in which its stop offered all its values, or 0. It lasts while it catches up. */
     uint64_t copied_in;
     uint64_t replaces; /* FILLING, after a member of its zone was removed */
-    /* These are not wished for: */
+    /* Only the leader sets these: */
     uint64_t up;
     uint64_t outs;        /* how often it was put out */
     uint64_t in_epoch;    /* when it last came in */
@@ -135,12 +135,12 @@ struct oc_table_head {
 
 #define OC_HELLO_PROTOCOL 2u
 
-/* Request and response of Hello. The sender's wish follows as field OC_ROWS_FIELD while its table
- * lacks it. Tables are encoded by oc_table_put. */
+/* Request and response of Hello. The sender's desired row follows as field OC_ROWS_FIELD while its
+ * table lacks it. Tables are encoded by oc_table_put. */
 struct oc_hello {
     uint64_t protocol;
     uint64_t from, to; /* seat keys */
-    uint64_t birth, run;
+    uint64_t directory_id, run;
     uint64_t serial; /* orders the hellos of a run */
     uint64_t clock;
     uint64_t flags;                              /* enum oc_hello_flags */
@@ -149,17 +149,17 @@ struct oc_hello {
     struct oc_span table;                        /* if the receiver's is older */
     struct oc_span unreached; /* seat keys of the members that do not answer the sender */
     struct oc_span forget;    /* ... that an operator has told it to remove */
-    uint64_t circle;          /* without a table: a hash of the nodes that would found one */
+    uint64_t bootstrap_hash;  /* without a table: a hash of the nodes that would found one */
     /* See vote.c: */
     uint64_t ballot;
     struct oc_span proposal;
     uint64_t promised, accepted;
     struct oc_span accepted_table;
     /* See progress.c: */
-    struct oc_progress progress;    /* the sender's */
-    struct oc_progress to_progress; /* the greatest that the sender has seen of the receiver */
-    uint64_t to_birth, to_run;      /* the receiver's, as the sender knows them */
-    uint64_t reset_at;              /* the sender's progress when it last lost writes */
+    struct oc_progress progress;      /* the sender's */
+    struct oc_progress to_progress;   /* the greatest that the sender has seen of the receiver */
+    uint64_t to_directory_id, to_run; /* the receiver's, as the sender knows them */
+    uint64_t reset_at;                /* the sender's progress when it last lost writes */
 };
 
 enum oc_hello_flags {
@@ -197,13 +197,14 @@ struct oc_journal_record {
     struct oc_span witnessed;      /* with the state and `settled`: see oc_progress_save */
     struct oc_span witnessed_seqs; /* likewise */
     /* The state: */
-    struct oc_span table;  /* not empty */
-    struct oc_span held;   /* struct oc_held_range; empty: unchanged */
-    struct oc_span doubts; /* see oc_absence_save */
-    uint64_t self, birth;  /* of the node that wrote it */
+    struct oc_span table;        /* not empty */
+    struct oc_span held;         /* struct oc_held_range; empty: unchanged */
+    struct oc_span doubts;       /* see oc_absence_save */
+    uint64_t self, directory_id; /* of the node that wrote it */
     uint64_t reset_at, distrust_seq, absent_seq, lost_stamp, unordered, incomplete;
     uint64_t purged_stamp; /* as in struct oc_replica; later purges have their own records */
-    /* The vote file has `self`, `birth`, `table`, `incomplete` (it may lack a vote) and these: */
+    /* The vote file has `self`, `directory_id`, `table`, `incomplete` (it may lack a vote) and
+     * these: */
     uint64_t promised, accepted;
     struct oc_span accepted_table;
     /* Up to 0.7.0 the state had a factor and rows in place of `table`. An update replaced the rows

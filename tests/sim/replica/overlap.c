@@ -65,7 +65,7 @@ static bool keep_values(const struct sim_node *n) {
 }
 
 /* A stand-in keeps its range when a later one has served and stopped, and so depends on that one's
- * hints. Without the operator's word, the doubt about the owners would hide any old value. */
+ * hints. Without KeepValues, the doubt about the owners would hide any old value. */
 void stand_in_by_turns(void) {
     stop_all_but_three();
     begin_overlap();
@@ -89,7 +89,7 @@ void stand_in_by_turns(void) {
     }
 }
 
-/* The stand-ins restart together. The operator's word then keeps every value. */
+/* The stand-ins restart together. KeepValues then keeps every value. */
 void keep_handed_values(void) {
     stop_all_but_three();
     sim.idle = true;

@@ -68,9 +68,9 @@ static struct oc_hello hello_from(const struct oc_replica *r, uint64_t from,
     return (struct oc_hello){.protocol = OC_HELLO_PROTOCOL,
                              .from = from,
                              .to = r->key,
-                             .birth = 1,
+                             .directory_id = 1,
                              .run = 1,
-                             .to_run = oc_own_wish(r->members)->run,
+                             .to_run = oc_desired_row(r->members)->run,
                              .clock = 1,
                              .cluster = t->head.cluster,
                              .epoch = t->head.epoch,
@@ -91,9 +91,9 @@ static void greet(struct oc_replica *r, const struct oc_hello *h, struct oc_buf 
     oc_buf_done(&response);
 }
 
-/* The members have chosen `t` as the next table, with the node's row as it wishes. Frees `t`. */
+/* The members have chosen `t` as the next table, with the node's desired row. Frees `t`. */
 static void announce(struct oc_replica *r, struct oc_table *t) {
-    struct oc_row own = *oc_own_wish(r->members);
+    struct oc_row own = *oc_desired_row(r->members);
     struct oc_buf table;
     struct oc_buf request;
 
@@ -144,7 +144,7 @@ static void found_cluster(struct oc_replica *r, unsigned members) {
         struct oc_row row = {.id = name,
                              .addr = name,
                              .tokens = oc_span(tokens, sizeof tokens),
-                             .birth = 1,
+                             .directory_id = 1,
                              .run = 1,
                              .role = OC_ROLE_FULL,
                              .wanted_factor = 3,
@@ -173,7 +173,7 @@ void play_members(struct oc_replica_io *io) {
             oc_replica_hello_done(r, h.from, 0, oc_buf_span(&bytes));
             oc_buf_done(&bytes);
         }
-        if (!oc_self_is_as_wished(r->members)) {
+        if (!oc_self_is_as_desired(r->members)) {
             play_presence(io, OC_PRESENCE_READY);
         }
     }

@@ -22,7 +22,7 @@ static struct oc_table *make(uint32_t count, uint32_t up, uint32_t voters) {
         struct oc_row row = {.id = id,
                              .addr = id,
                              .tokens = oc_span(&i, sizeof i),
-                             .birth = 1,
+                             .directory_id = 1,
                              .role = OC_ROLE_FULL,
                              .wanted_factor = 2,
                              .voter = voters >> i & 1,

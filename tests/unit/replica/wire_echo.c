@@ -48,7 +48,7 @@ static void echo_row(struct oc_span in, struct oc_buf *out) {
     struct oc_row m;
 
     OC_CHECK(oc_wire_get(in, OC_WIRE_ROW, &m) == 0 && oc_wire_put(out, 0, OC_WIRE_ROW, &m) == 0);
-    NUMBER(birth);
+    NUMBER(directory_id);
     NUMBER(seq);
     NUMBER(role);
     NUMBER(presence);
@@ -96,15 +96,15 @@ static void echo_hello(struct oc_span in, struct oc_buf *out) {
     NUMBER(flags);
     NUMBER(cluster);
     NUMBER(lease_ms);
-    NUMBER(to_birth);
-    NUMBER(birth);
+    NUMBER(to_directory_id);
+    NUMBER(directory_id);
     NUMBER(term);
     NUMBER(progress.stamp);
     NUMBER(progress.put_seq);
     NUMBER(to_progress.stamp);
     NUMBER(to_progress.put_seq);
     NUMBER(reset_at);
-    NUMBER(circle);
+    NUMBER(bootstrap_hash);
     NUMBER(to_run);
     NUMBER(protocol);
     NUMBER(ballot);

@@ -54,7 +54,7 @@ static uint64_t first_epoch_out(const struct oc_members *m, const struct oc_row 
 static const struct oc_row *next_row(const struct table_gap *g, const struct peer *peer) {
     const struct oc_member *next = oc_table_find(g->t, peer->key);
 
-    if (next == NULL || (oc_is_member(peer) && next->row.birth != peer->row->birth)) {
+    if (next == NULL || (oc_is_member(peer) && next->row.directory_id != peer->row->directory_id)) {
         return NULL;
     }
     return &next->row;
@@ -286,7 +286,7 @@ bool oc_absence_enter_table(struct oc_members *m, const struct oc_table *t) {
 /* ---- leases and operators ---- */
 
 void oc_absence_take_lease(struct oc_members *m, struct peer *peer) {
-    /* Its word may end the doubt about members that are out. */
+    /* Its lease may end the doubt about members that are out. */
     if (is_doubted(peer) && !m->r->layout->all_up) {
         m->layout_due = true;
     }

@@ -3,8 +3,8 @@
 #include "core/replica/members/private.h"
 
 static bool is_same_member(const struct oc_row *a, const struct oc_row *b) {
-    return a->birth == b->birth && a->role != OC_ROLE_REMOVED && b->role != OC_ROLE_REMOVED &&
-           (a->added == b->added || (a->added == 0 && b->added == 1));
+    return a->directory_id == b->directory_id && a->role != OC_ROLE_REMOVED &&
+           b->role != OC_ROLE_REMOVED && (a->added == b->added || (a->added == 0 && b->added == 1));
 }
 
 /* Whether `t` does not follow from ours: after `recover`, or if a node has lost its votes. */
@@ -18,12 +18,12 @@ static bool is_fork(const struct oc_table_head *ours, const struct oc_table_head
 
 /* Starts over as a new node. The members have made up for its hints, as for those of a dead one. */
 static void leave(struct oc_members *m) {
-    struct oc_row *wish = oc_own_wish(m);
+    struct oc_row *desired = oc_desired_row(m);
 
     oc_members_log(m, true, "this node was removed; joining again without its values",
                    OC_SPAN_EMPTY);
-    wish->birth = oc_clock_read(m->r);
-    wish->role = OC_ROLE_JOINING;
+    desired->directory_id = oc_clock_read(m->r);
+    desired->role = OC_ROLE_JOINING;
     m->r->stats.rejoins++;
     oc_self_invalidate(m);
     oc_self_step(m, OC_SELF_LOST_RANGES);
@@ -34,7 +34,7 @@ static void leave(struct oc_members *m) {
 static bool review_membership(struct oc_members *m, const struct oc_table *t) {
     const struct oc_member *next = oc_table_find(t, m->r->key);
     const struct oc_row *was = m->self->row;
-    bool listed = next != NULL && next->row.birth == oc_own_wish(m)->birth;
+    bool listed = next != NULL && next->row.directory_id == oc_desired_row(m)->directory_id;
     bool forks = is_fork(&m->table->head, &t->head);
 
     if (listed && !forks && is_same_member(was, &next->row)) {
@@ -53,12 +53,12 @@ static bool review_membership(struct oc_members *m, const struct oc_table *t) {
     } else if (listed) {
         oc_self_invalidate(m);
         if (forks) { /* The other members must not count on its hints. */
-            oc_own_wish(m)->reset_at = oc_clock_read(m->r);
-            oc_progress_advance(m->r, oc_own_wish(m)->reset_at);
+            oc_desired_row(m)->reset_at = oc_clock_read(m->r);
+            oc_progress_advance(m->r, oc_desired_row(m)->reset_at);
         }
     } else if (oc_is_member(m->self)) {
         leave(m);
-    } else if (!oc_has_table(m) && oc_own_wish(m)->role != OC_ROLE_JOINING) {
+    } else if (!oc_has_table(m) && oc_desired_row(m)->role != OC_ROLE_JOINING) {
         oc_members_log(m, true,
                        "joining a cluster, which may have replaced this node's values; "
                        "dropping them",
@@ -135,14 +135,14 @@ static bool has_kept_running(const struct oc_members *m, const struct oc_table *
 
 static void review_own_row(struct oc_members *m, bool was_out, bool kept_running) {
     const struct oc_row *own = m->self->row;
-    struct oc_row *wish = oc_own_wish(m);
+    struct oc_row *desired = oc_desired_row(m);
 
-    if (m->admitted_epoch == 0 && own->up && own->run == wish->run) {
+    if (m->admitted_epoch == 0 && own->up && own->run == desired->run) {
         m->admitted_epoch = m->table->head.epoch;
         oc_progress_resume_clock(m, kept_running);
     }
-    if (wish->role != OC_ROLE_DRAINING || own->role != OC_ROLE_FULL) {
-        wish->role = own->role;
+    if (desired->role != OC_ROLE_DRAINING || own->role != OC_ROLE_FULL) {
+        desired->role = own->role;
     }
     if (was_out && !own->up) {
         oc_self_step(m, OC_SELF_MISSED_WRITES);

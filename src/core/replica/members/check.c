@@ -7,15 +7,15 @@ static void check_peers(const struct oc_members *m) {
     uint64_t hint_bytes = 0;
 
     OC_CHECK(oc_known_find(m, m->r->key) == m->self && m->self->link == OC_LINK_WORKS);
-    OC_CHECK(oc_own_wish(m)->birth != 0 && m->self->hint_count == 0);
-    OC_CHECK(oc_own_wish(m)->presence != OC_PRESENCE_FILLING || m->incomplete);
-    OC_CHECK(oc_own_wish(m)->presence != OC_PRESENCE_READY || !m->incomplete);
+    OC_CHECK(oc_desired_row(m)->directory_id != 0 && m->self->hint_count == 0);
+    OC_CHECK(oc_desired_row(m)->presence != OC_PRESENCE_FILLING || m->incomplete);
+    OC_CHECK(oc_desired_row(m)->presence != OC_PRESENCE_READY || !m->incomplete);
     oc_known_each (peer, m) {
         const struct oc_member *member = oc_table_find(m->table, peer->key);
 
         OC_CHECK(before == NULL || before->key < peer->key);
         OC_CHECK(member != NULL ? peer->row == &member->row || peer == m->self
-                                : peer->row->birth == 0);
+                                : peer->row->directory_id == 0);
         OC_CHECK((peer->hint_count == 0) == (peer->hint_bytes == 0));
         OC_CHECK(peer->hint_count == 0 || (peer->hints != NULL && oc_is_member(peer)));
         hints += peer->hint_count;
@@ -56,5 +56,5 @@ void oc_members_check(const struct oc_members *m) {
         check_layout(m, m->r->layout);
     }
     OC_CHECK(!oc_has_table(m) || oc_table_has_majority_up(m->table));
-    OC_CHECK(oc_own_wish(m)->reset_at <= m->r->progress);
+    OC_CHECK(oc_desired_row(m)->reset_at <= m->r->progress);
 }

@@ -1,8 +1,8 @@
 /* The first table of a cluster.
  *
  * A node that cannot reach its seeds must not take that for their absence. So a cluster is founded
- * only by a *circle* of nodes that have all reached all their seeds, know each other, and have no
- * table. A node without seeds is a circle by itself. So are the members in a journal of 0.7.0. */
+ * only by a *bootstrap set*: nodes that have all reached all their seeds, know each other, and have
+ * no table. A node without seeds is such a set by itself. So are the members in a 0.7.0 journal. */
 #include "base/hash.h"
 #include "core/replica/members/private.h"
 
@@ -11,7 +11,7 @@ static bool is_upgrading(const struct oc_members *m) {
 }
 
 static bool brings_values(const struct peer *peer) {
-    return peer->wish.seat != NULL && peer->wish.row.role != OC_ROLE_JOINING;
+    return peer->desired.seat != NULL && peer->desired.row.role != OC_ROLE_JOINING;
 }
 
 /* Nodes that join a cluster lose their values, so those that have some found it together. */
@@ -27,19 +27,19 @@ static bool founds_alone(const struct oc_members *m) {
     return true;
 }
 
-static bool is_in_circle(const struct oc_members *m, const struct peer *peer, bool alone) {
+static bool is_in_bootstrap_set(const struct oc_members *m, const struct peer *peer, bool alone) {
     if (is_upgrading(m)) {
         return oc_is_member(peer);
     }
     return peer == m->self || (peer->in_ring && !alone);
 }
 
-uint64_t oc_found_circle(const struct oc_members *m) {
+uint64_t oc_found_bootstrap_hash(const struct oc_members *m) {
     bool alone = founds_alone(m);
     uint64_t hash = 0;
 
     oc_known_each (peer, m) {
-        if (is_in_circle(m, peer, alone)) {
+        if (is_in_bootstrap_set(m, peer, alone)) {
             hash = oc_hash_seeded(oc_span(&peer->key, sizeof peer->key), hash);
         }
     }
@@ -60,9 +60,9 @@ bool oc_found_may(const struct oc_members *m) {
     if (oc_has_table(m) || m->fallback || !m->has_ticked || m->stop_by_ns != 0) {
         return false;
     }
-    /* A founder votes, so its birth must outlast a power loss. */
+    /* A founder votes, so its directory id must outlast a power loss. */
     return is_upgrading(m) || ((m->seeds != OC_SEEDS_MISSING || has_served_in_ring(m)) &&
-                               m->vote.saved_birth == oc_own_wish(m)->birth);
+                               m->vote.saved_directory_id == oc_desired_row(m)->directory_id);
 }
 
 bool oc_found_still_awaits(const struct oc_members *m, const struct peer *gone, uint64_t now_ns) {
@@ -77,24 +77,24 @@ bool oc_found_still_awaits(const struct oc_members *m, const struct peer *gone, 
 }
 
 static bool answers_without_table(const struct peer *peer) {
-    return peer->link == OC_LINK_WORKS && peer->heard.cluster == 0 && peer->wish.seat != NULL &&
-           peer->wish.row.tokens.len > 0;
+    return peer->link == OC_LINK_WORKS && peer->heard.cluster == 0 && peer->desired.seat != NULL &&
+           peer->desired.row.tokens.len > 0;
 }
 
 const struct peer *oc_found_obstacle(const struct oc_members *m) {
-    uint64_t circle = oc_found_circle(m);
+    uint64_t bootstrap_hash = oc_found_bootstrap_hash(m);
     bool alone = founds_alone(m);
 
     oc_known_each (peer, m) {
-        bool founder = is_in_circle(m, peer, alone);
+        bool founder = is_in_bootstrap_set(m, peer, alone);
 
         /* A node in the ring that does not answer may belong to a cluster. */
         if (peer == m->self || !(founder || (peer->in_ring && !is_upgrading(m)))) {
             continue;
         }
         if (!answers_without_table(peer) ||
-            (founder &&
-             (peer->heard.circle != circle || (peer->heard.flags & OC_HELLO_MAY_FOUND) == 0))) {
+            (founder && (peer->heard.bootstrap_hash != bootstrap_hash ||
+                         (peer->heard.flags & OC_HELLO_MAY_FOUND) == 0))) {
             return peer;
         }
     }
@@ -104,7 +104,7 @@ const struct peer *oc_found_obstacle(const struct oc_members *m) {
 /* Empty nodes join those that have values, so that the values move to their new owners. */
 static int add_founder(const struct oc_members *m, struct oc_table *t, const struct peer *peer,
                        bool any_values) {
-    struct oc_row row = peer->wish.row;
+    struct oc_row row = peer->desired.row;
     uint64_t factor = peer == m->self ? m->table->head.factor : peer->heard.factor;
 
     if (!any_values) {
@@ -120,7 +120,7 @@ static int add_founder(const struct oc_members *m, struct oc_table *t, const str
 }
 
 static bool is_founder(const struct oc_members *m, const struct peer *peer, bool alone) {
-    return peer == m->self || (is_in_circle(m, peer, alone) && answers_without_table(peer));
+    return peer == m->self || (is_in_bootstrap_set(m, peer, alone) && answers_without_table(peer));
 }
 
 int oc_found_by_force(struct oc_members *m, enum oc_recovery how) {
@@ -162,7 +162,7 @@ void oc_found_review(struct oc_members *m) {
         return;
     }
     oc_known_each (peer, m) {
-        if (peer->key < m->r->key && is_in_circle(m, peer, alone)) {
+        if (peer->key < m->r->key && is_in_bootstrap_set(m, peer, alone)) {
             return;
         }
     }
@@ -179,7 +179,7 @@ static bool has_an_old_member(const struct oc_members *m, const struct oc_table 
     oc_table_each (old, m->table) {
         const struct oc_member *member = oc_table_find(t, old->seat->key);
 
-        if (member != NULL && member->row.birth == old->row.birth) {
+        if (member != NULL && member->row.directory_id == old->row.directory_id) {
             return true;
         }
     }
@@ -199,5 +199,6 @@ bool oc_found_yields_to(const struct oc_members *m, const struct oc_table *t) {
         return t->count > 1 || t->head.cluster < m->table->head.cluster;
     }
     /* This is that member on a new disk, which had no seeds to ask. */
-    return former != NULL && !former->row.up && former->row.birth < oc_own_wish(m)->birth;
+    return former != NULL && !former->row.up &&
+           former->row.directory_id < oc_desired_row(m)->directory_id;
 }

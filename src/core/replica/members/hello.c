@@ -1,5 +1,5 @@
 /* Hellos: every node greets every other one several times in a lease period. They carry tables,
- * wishes and votes, a response may grant a lease, and their outcome shows which links work. */
+ * desired rows and votes, a response may grant a lease, and the outcome shows which links work. */
 #include <stdio.h>
 
 #include "core/replica/members/private.h"
@@ -59,14 +59,14 @@ static int put_table(const struct oc_members *m, const struct oc_hello *theirs,
  * put our stamps ahead of a stand-in's. */
 static struct oc_hello make_hello(struct oc_members *m, uint64_t to) {
     const struct oc_table_head *head = &m->table->head;
-    const struct oc_row *wish = oc_own_wish(m);
+    const struct oc_row *desired = oc_desired_row(m);
 
     return (struct oc_hello){
         .protocol = OC_HELLO_PROTOCOL,
         .from = m->r->key,
         .to = to,
-        .birth = wish->birth,
-        .run = wish->run,
+        .directory_id = desired->directory_id,
+        .run = desired->run,
         .serial = ++m->serial,
         .clock = oc_max(oc_clock_read(m->r), oc_min(oc_clock_wall(m->r), OC_STAMP_MAX)),
         .flags = m->hello_flags | OC_HELLO_STANDBYS |
@@ -79,20 +79,20 @@ static struct oc_hello make_hello(struct oc_members *m, uint64_t to) {
         .factor = head->factor,
         .unreached = oc_buf_span(&m->unreached),
         .forget = oc_buf_span(&m->forget),
-        .circle = m->circle,
+        .bootstrap_hash = m->bootstrap_hash,
     };
 }
 
-static int put_wish(const struct oc_members *m, struct oc_buf *out) {
-    struct oc_row wish = *oc_own_wish(m);
+static int put_desired_row(const struct oc_members *m, struct oc_buf *out) {
+    struct oc_row desired = *oc_desired_row(m);
 
-    if (oc_self_is_as_wished(m) || m->drained) {
+    if (oc_self_is_as_desired(m) || m->drained) {
         return 0;
     }
-    if (oc_has_table(m) && oc_span_equal(wish.tokens, m->self->row->tokens)) {
-        wish.tokens = OC_SPAN_EMPTY;
+    if (oc_has_table(m) && oc_span_equal(desired.tokens, m->self->row->tokens)) {
+        desired.tokens = OC_SPAN_EMPTY;
     }
-    return oc_wire_put(out, OC_ROWS_FIELD, OC_WIRE_ROW, &wish);
+    return oc_wire_put(out, OC_ROWS_FIELD, OC_WIRE_ROW, &desired);
 }
 
 /* Completes `h` and appends it. `to` is NULL for a node that is not known or not listened to.
@@ -114,7 +114,7 @@ static int put_hello(struct oc_members *m, struct oc_hello *h, const struct peer
         rc = oc_vote_tell(m, to, h, &vote);
     }
     rc = rc != 0 ? rc : oc_wire_put(out, 0, OC_WIRE_HELLO, h);
-    rc = rc != 0 ? rc : put_wish(m, out);
+    rc = rc != 0 ? rc : put_desired_row(m, out);
     oc_buf_done(&table);
     oc_buf_done(&vote);
     return rc;
@@ -204,7 +204,8 @@ void oc_hello_tick(struct oc_members *m, uint64_t now_ns, uint64_t step_ns) {
         /* A second comparison would take what this run has shown it for lost writes. */
         bool compares = oc_has_table(m) && m->admitted_epoch == 0;
 
-        if (peer->row->birth == 0 && !is_of_interest(peer, now_ns) && !peer->asking && !compares) {
+        if (peer->row->directory_id == 0 && !is_of_interest(peer, now_ns) && !peer->asking &&
+            !compares) {
             oc_known_delete(m, peer);
         }
     }
@@ -256,21 +257,21 @@ static void hear_table(struct oc_members *m, const struct oc_hello *h) {
 }
 
 /* False: the hello has none. */
-static bool find_wish(struct oc_span bytes, const struct oc_hello *h, struct oc_row *ret) {
+static bool find_desired_row(struct oc_span bytes, const struct oc_hello *h, struct oc_row *ret) {
     return oc_wire_next(&bytes, OC_ROWS_FIELD, OC_WIRE_ROW, ret) > 0 &&
-           oc_seat_key(ret->id) == h->from && ret->birth == h->birth && ret->run == h->run &&
-           ret->role != OC_ROLE_REMOVED;
+           oc_seat_key(ret->id) == h->from && ret->directory_id == h->directory_id &&
+           ret->run == h->run && ret->role != OC_ROLE_REMOVED;
 }
 
-static void hear_wish(struct peer *peer, const struct oc_hello *h, struct oc_span bytes) {
-    struct oc_row wish;
-    bool wishes = find_wish(bytes, h, &wish);
+static void hear_desired_row(struct peer *peer, const struct oc_hello *h, struct oc_span bytes) {
+    struct oc_row desired;
+    bool found = find_desired_row(bytes, h, &desired);
 
-    if (wishes && wish.tokens.len == 0 && wish.birth == peer->row->birth) {
-        wish.tokens = peer->row->tokens;
+    if (found && desired.tokens.len == 0 && desired.directory_id == peer->row->directory_id) {
+        desired.tokens = peer->row->tokens;
     }
-    if (!wishes || wish.tokens.len == 0 || oc_member_set(&peer->wish, &wish) != 0) {
-        oc_member_done(&peer->wish);
+    if (!found || desired.tokens.len == 0 || oc_member_set(&peer->desired, &desired) != 0) {
+        oc_member_done(&peer->desired);
     }
 }
 
@@ -313,8 +314,8 @@ static bool hear(struct oc_members *m, struct peer *peer, const struct oc_hello 
     peer->heard = *h;
     peer->heard.table = peer->heard.unreached = peer->heard.forget = OC_SPAN_EMPTY;
     peer->heard.proposal = peer->heard.accepted_table = OC_SPAN_EMPTY;
-    hear_wish(peer, h, bytes);
-    news = copy_keys(&peer->forget, h->forget) || peer->wish.seat != NULL || news;
+    hear_desired_row(peer, h, bytes);
+    news = copy_keys(&peer->forget, h->forget) || peer->desired.seat != NULL || news;
     if (copy_keys(&peer->unreached, h->unreached)) {
         check_unreached(m, peer);
         news = true;
@@ -339,15 +340,15 @@ static void settle_after_hello(struct oc_members *m, bool news, uint64_t now_ns)
 /* NULL: the sender is not known, and has not introduced itself. */
 static struct peer *find_sender(struct oc_members *m, const struct oc_hello *h,
                                 struct oc_span request) {
-    struct oc_row wish;
+    struct oc_row desired;
 
-    if (!find_wish(request, h, &wish)) {
+    if (!find_desired_row(request, h, &desired)) {
         return oc_known_find(m, h->from);
     }
-    struct peer *peer = oc_known_add(m, wish.id, wish.addr);
+    struct peer *peer = oc_known_add(m, desired.id, desired.addr);
 
     if (peer != NULL) {
-        oc_known_move(peer, wish.addr, wish.tokens);
+        oc_known_move(peer, desired.addr, desired.tokens);
     }
     return peer;
 }

@@ -69,10 +69,10 @@ static int put_state(struct oc_members *m, struct oc_buf *out) {
         .held = held == m->journal_held ? OC_SPAN_EMPTY : oc_buf_span(&m->held),
         .doubts = oc_buf_span(&doubts),
         .self = m->r->key,
-        .birth = oc_own_wish(m)->birth,
+        .directory_id = oc_desired_row(m)->directory_id,
         .settled = m->settled,
         .progress = m->r->progress,
-        .reset_at = oc_own_wish(m)->reset_at,
+        .reset_at = oc_desired_row(m)->reset_at,
         .distrust_seq = m->distrust_seq,
         .absent_seq = m->absent_seq,
         .lost_stamp = m->lost_stamp,
@@ -248,7 +248,7 @@ static int read_old_rows(struct loading *l, struct oc_span bytes, uint64_t self)
         struct oc_member *known = oc_table_find(l->table, oc_seat_key(row.id));
 
         if (oc_seat_key(row.id) == self) {
-            l->state.birth = row.role != OC_ROLE_REMOVED ? row.birth : 0;
+            l->state.directory_id = row.role != OC_ROLE_REMOVED ? row.directory_id : 0;
             l->state.incomplete = row.incomplete;
         }
         if (known != NULL && row.tokens.len == 0) {
@@ -308,7 +308,7 @@ static int take_state(struct oc_members *m, struct loading *l) {
     }
     m->distrust_seq = state->distrust_seq;
     /* A renamed or drained node keeps its ranges, in case it founds a cluster. */
-    if (state->self != m->r->key || state->birth == 0) {
+    if (state->self != m->r->key || state->directory_id == 0) {
         return 0;
     }
     if (oc_known_add_members(m, l->table) != 0) {
@@ -316,9 +316,9 @@ static int take_state(struct oc_members *m, struct loading *l) {
     }
     oc_table_free(m->table);
     m->table = OC_TAKE(l->table);
-    oc_own_wish(m)->birth = state->birth;
+    oc_desired_row(m)->directory_id = state->directory_id;
     /* The rows of 0.7.0 show no resets, so the members would take an old one for a new one. */
-    oc_own_wish(m)->reset_at = oc_has_table(m) ? oc_min(state->reset_at, m->r->progress) : 0;
+    oc_desired_row(m)->reset_at = oc_has_table(m) ? oc_min(state->reset_at, m->r->progress) : 0;
     oc_known_link_rows(m);
     m->absent_seq = state->absent_seq;
     m->lost_stamp = state->lost_stamp;

@@ -64,7 +64,7 @@ bool oc_lease_take(struct oc_members *m, struct peer *peer, const struct oc_hell
 }
 
 void oc_lease_hear(const struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
-    if (h->birth != peer->row->birth || h->term != m->table->head.term) {
+    if (h->directory_id != peer->row->directory_id || h->term != m->table->head.term) {
         return;
     }
     if (h->epoch > peer->grant.last_epoch) {
@@ -98,7 +98,7 @@ void oc_lease_enter_table(struct oc_members *m, bool came_in, uint64_t now_ns) {
 }
 
 uint64_t oc_lease_old_until(const struct oc_members *m, const struct peer *peer) {
-    if (peer->row->birth == 0 || oc_has_stopped(peer->row) ||
+    if (peer->row->directory_id == 0 || oc_has_stopped(peer->row) ||
         peer->grant.first_epoch >= m->table->head.epoch || OC_PLANT(REPLICA_NO_LEASE_WAIT)) {
         return 0;
     }
@@ -125,14 +125,15 @@ static uint64_t usable_until(const struct oc_members *m, const struct peer *peer
     return oc_excess(peer->lease_ends_ns, oc_excess(step_ns, oc_lease_ns(m) / 5));
 }
 
-/* A node that wishes to stop is not waited for. One that lacks values would serve misses. */
+/* A node that asks to stop is not waited for. One that lacks values would serve misses. */
 static bool may_serve(const struct oc_members *m) {
-    uint64_t wished = oc_own_wish(m)->presence;
+    uint64_t desired = oc_desired_row(m)->presence;
 
     if (!oc_self_is_admitted(m) || m->layout_due) {
         return false;
     }
-    return oc_self_is_as_wished(m) || wished == OC_PRESENCE_READY || wished == OC_PRESENCE_STOPPING;
+    return oc_self_is_as_desired(m) || desired == OC_PRESENCE_READY ||
+           desired == OC_PRESENCE_STOPPING;
 }
 
 void oc_lease_publish(struct oc_members *m, uint64_t now_ns) {

@@ -36,7 +36,8 @@ bool oc_links_reach_all(const struct oc_members *m, const struct oc_table *t,
 
 bool oc_wants_in(const struct oc_members *m, const struct peer *peer) {
     return oc_is_member(peer) && !oc_is_up(peer) && oc_is_reached(m, peer) &&
-           oc_has_our_table(m, peer) && peer->wish.seat != NULL && !oc_has_stopped(&peer->wish.row);
+           oc_has_our_table(m, peer) && peer->desired.seat != NULL &&
+           !oc_has_stopped(&peer->desired.row);
 }
 
 /* The member that lacks values or came last gives way, so that those that serve stay the same. */

@@ -5,9 +5,9 @@
 
 #define STEP_MAX_NS (100 * OC_NS_PER_MS) /* a longer wait between two ticks is our own */
 
-/* The wish of a node that has never been a member. The journal may replace parts of it. */
-static int make_wish(struct oc_members *m, const struct oc_replica_config *cfg) {
-    struct oc_row wish = {
+/* The desired row of a node that has never been a member. The journal may replace parts of it. */
+static int make_desired_row(struct oc_members *m, const struct oc_replica_config *cfg) {
+    struct oc_row desired = {
         .id = cfg->id,
         .addr = cfg->addr,
         .zone = cfg->zone,
@@ -22,25 +22,26 @@ static int make_wish(struct oc_members *m, const struct oc_replica_config *cfg) 
 
     /* Values from before replication have one copy. */
     m->table->head.factor = cfg->empty ? cfg->factor : 1;
-    m->longest_lease_ms = wish.lease_ms;
-    return oc_member_set(&m->self->wish, &wish);
+    m->longest_lease_ms = desired.lease_ms;
+    return oc_member_set(&m->self->desired, &desired);
 }
 
 static void start_self(struct oc_members *m, const struct oc_replica_config *cfg) {
-    struct oc_row *wish = oc_own_wish(m);
+    struct oc_row *desired = oc_desired_row(m);
     bool known = oc_is_member(m->self);
 
-    if (m->drained || wish->birth == 0 || m->self->row->role == OC_ROLE_REMOVED) {
+    if (m->drained || desired->directory_id == 0 || m->self->row->role == OC_ROLE_REMOVED) {
         m->drained = false;
-        wish->role = wish->role == OC_ROLE_REMOVED ? OC_ROLE_JOINING : wish->role;
-        wish->birth = oc_clock_read(m->r);
+        desired->role = desired->role == OC_ROLE_REMOVED ? OC_ROLE_JOINING : desired->role;
+        desired->directory_id = oc_clock_read(m->r);
         oc_known_link_rows(m);
     }
-    if (m->vote.saved_birth != wish->birth && (oc_has_table(m) || m->table->count <= 1)) {
+    if (m->vote.saved_directory_id != desired->directory_id &&
+        (oc_has_table(m) || m->table->count <= 1)) {
         oc_vote_request_save(m);
     }
     if (known) {
-        wish->role = m->self->row->role;
+        desired->role = m->self->row->role;
     }
     if (known && m->table->head.factor > 1 && m->settled <= cfg->newest_stamp) {
         atomic_store(&m->r->recover_from, oc_max(m->settled, 1));
@@ -56,12 +57,13 @@ static void start_self(struct oc_members *m, const struct oc_replica_config *cfg
 static int load(struct oc_members *m, const struct oc_replica_config *cfg) {
     const struct oc_held_range everything = {0};
 
-    if (make_wish(m, cfg) != 0 || oc_buf_append(&m->held, &everything, sizeof everything) != 0 ||
+    if (make_desired_row(m, cfg) != 0 ||
+        oc_buf_append(&m->held, &everything, sizeof everything) != 0 ||
         oc_journal_load(m, cfg->journal) != 0) {
         return OC_E_EXHAUSTED;
     }
     (void)oc_clock_see(m->r, m->r->progress); /* there is nobody to tell yet */
-    oc_own_wish(m)->run = oc_clock_read(m->r);
+    oc_desired_row(m)->run = oc_clock_read(m->r);
     oc_table_each (member, m->table) {
         m->longest_lease_ms = oc_max(m->longest_lease_ms, member->row.lease_ms);
     }
@@ -228,7 +230,7 @@ struct oc_members_phase oc_members_phase(const struct oc_members *m) {
         .stopping = m->stop_by_ns != 0,
         .hands_hints = m->stop_by_ns != 0 && m->hand == OC_HAND_DUE &&
                        (presence == OC_PRESENCE_STOPPING || presence == OC_PRESENCE_FILLING),
-        .has_handed = oc_own_wish(m)->handed != 0,
+        .has_handed = oc_desired_row(m)->handed != 0,
         .lost_stamp = m->table->head.factor == 1 ? m->lost_stamp : 0,
     };
 }

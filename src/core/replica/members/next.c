@@ -1,4 +1,4 @@
-/* What the leader proposes: the next table, from the members' wishes and their links. */
+/* What the leader proposes: the next table, from the members' desired rows and their links. */
 #include "base/plant.h"
 #include "core/replica/members/private.h"
 
@@ -22,14 +22,14 @@ static struct peer *peer_of(const struct table_draft *d, const struct oc_member 
     return oc_known_find(d->m, member->seat->key);
 }
 
-/* Its wish, if it has one that our table lacks. */
-static const struct oc_row *wish_of(const struct oc_members *m, const struct peer *peer) {
+/* Its desired row, if our table lacks it. */
+static const struct oc_row *desired_row_of(const struct oc_members *m, const struct peer *peer) {
     if (peer == m->self) {
-        return oc_self_is_as_wished(m) || m->drained ? NULL : oc_own_wish(m);
+        return oc_self_is_as_desired(m) || m->drained ? NULL : oc_desired_row(m);
     }
     bool current = peer->link == OC_LINK_WORKS && oc_has_our_table(m, peer);
 
-    return current && peer->wish.seat != NULL ? &peer->wish.row : NULL;
+    return current && peer->desired.seat != NULL ? &peer->desired.row : NULL;
 }
 
 static uint32_t count_up(const struct oc_table *t) {
@@ -60,41 +60,43 @@ static void note_lost_hints(struct table_draft *d, const struct oc_row *row) {
     }
 }
 
-static void grant_wish(struct table_draft *d, struct oc_member *member, const struct oc_row *wish) {
+static void apply_desired_row(struct table_draft *d, struct oc_member *member,
+                              const struct oc_row *desired) {
     struct oc_row row = member->row;
 
-    if (!oc_span_equal(row.tokens, wish->tokens) || !oc_span_equal(row.zone, wish->zone)) {
+    if (!oc_span_equal(row.tokens, desired->tokens) || !oc_span_equal(row.zone, desired->zone)) {
         row.seated = d->t->head.epoch;
         extend(d, row.role == OC_ROLE_JOINING ? DRAFT_CHANGED : DRAFT_MOVED);
     }
-    if (row.role == OC_ROLE_FULL && wish->role == OC_ROLE_DRAINING) {
+    if (row.role == OC_ROLE_FULL && desired->role == OC_ROLE_DRAINING) {
         row.role = OC_ROLE_DRAINING;
         row.drain_epoch = d->t->head.epoch;
         extend(d, DRAFT_CHANGED);
     }
-    if (row.reset_at != wish->reset_at) {
+    if (row.reset_at != desired->reset_at) {
         note_lost_hints(d, &row);
     }
-    if (wish->presence != OC_PRESENCE_CATCHING_UP) {
-        row.copied_in = wish->copied_in;
+    if (desired->presence != OC_PRESENCE_CATCHING_UP) {
+        row.copied_in = desired->copied_in;
     }
-    row.addr = wish->addr;
-    row.zone = wish->zone;
-    row.tokens = wish->tokens;
-    row.run = wish->run;
-    row.seq = wish->seq;
-    row.presence = wish->presence;
-    row.wanted_factor = wish->wanted_factor;
-    row.lease_ms = wish->lease_ms;
-    row.reset_at = wish->reset_at;
-    row.handed = wish->handed;
-    row.replaces = wish->replaces;
+    row.addr = desired->addr;
+    row.zone = desired->zone;
+    row.tokens = desired->tokens;
+    row.run = desired->run;
+    row.seq = desired->seq;
+    row.presence = desired->presence;
+    row.wanted_factor = desired->wanted_factor;
+    row.lease_ms = desired->lease_ms;
+    row.reset_at = desired->reset_at;
+    row.handed = desired->handed;
+    row.replaces = desired->replaces;
     d->failed = d->failed || oc_member_set(member, &row) != 0;
     extend(d, DRAFT_RESHAPED);
 }
 
-static void bring_in(struct table_draft *d, struct oc_member *member, const struct oc_row *wish) {
-    grant_wish(d, member, wish);
+static void bring_in(struct table_draft *d, struct oc_member *member,
+                     const struct oc_row *desired) {
+    apply_desired_row(d, member, desired);
     member->row.up = true;
     member->row.in_epoch = d->t->head.epoch;
 }
@@ -119,33 +121,34 @@ static void put_out_unlinked(struct table_draft *d) {
 
 /* It keeps its vote, so that it can restore a majority at once, unless assign_votes must take it. A
  * node of 0.8.0 asks to lose it, and waits for that. */
-static void let_stop(struct table_draft *d, struct oc_member *member, const struct oc_row *wish) {
+static void let_stop(struct table_draft *d, struct oc_member *member,
+                     const struct oc_row *desired) {
     struct oc_row *row = &member->row;
 
     if (row->up && count_up(d->t) > 1) {
-        grant_wish(d, member, wish);
+        apply_desired_row(d, member, desired);
         put_out(d, member);
-    } else if (!row->up && (!oc_has_stopped(row) || row->voter > wish->voter)) {
+    } else if (!row->up && (!oc_has_stopped(row) || row->voter > desired->voter)) {
         row->presence = OC_PRESENCE_STOPPED;
         extend(d, DRAFT_RESHAPED);
     }
-    if (!row->up && !wish->voter) {
+    if (!row->up && !desired->voter) {
         row->voter = false;
     }
 }
 
-static void grant_wishes(struct table_draft *d) {
+static void apply_desired_rows(struct table_draft *d) {
     oc_table_each (member, d->t) {
-        const struct oc_row *wish = wish_of(d->m, peer_of(d, member));
+        const struct oc_row *desired = desired_row_of(d->m, peer_of(d, member));
 
-        if (wish == NULL || wish->birth != member->row.birth ||
+        if (desired == NULL || desired->directory_id != member->row.directory_id ||
             member->row.role == OC_ROLE_REMOVED) {
             continue;
         }
-        if (oc_has_stopped(wish)) {
-            let_stop(d, member, wish);
+        if (oc_has_stopped(desired)) {
+            let_stop(d, member, desired);
         } else if (member->row.up) {
-            grant_wish(d, member, wish);
+            apply_desired_row(d, member, desired);
         }
     }
 }
@@ -155,7 +158,7 @@ static void bring_in_linked(struct table_draft *d) {
         const struct peer *peer = peer_of(d, member);
 
         if (oc_wants_in(d->m, peer) && oc_links_reach_all(d->m, d->t, peer)) {
-            bring_in(d, member, &peer->wish.row);
+            bring_in(d, member, &peer->desired.row);
         }
     }
 }
@@ -176,8 +179,8 @@ static void remove_member(struct table_draft *d, struct oc_member *member) {
 }
 
 /* It comes in with a later table, once every member has reported on its link. */
-static struct oc_member *add_member(struct table_draft *d, const struct oc_row *wish) {
-    struct oc_row row = *wish;
+static struct oc_member *add_member(struct table_draft *d, const struct oc_row *desired) {
+    struct oc_row row = *desired;
 
     row.role = OC_ROLE_JOINING;
     row.presence = OC_PRESENCE_STOPPED;
@@ -192,10 +195,11 @@ static struct oc_member *add_member(struct table_draft *d, const struct oc_row *
 }
 
 static bool is_applicant(const struct table_draft *d, const struct peer *peer) {
-    const struct oc_row *wish = wish_of(d->m, peer);
+    const struct oc_row *desired = desired_row_of(d->m, peer);
 
-    return wish != NULL && wish->birth != peer->row->birth && !oc_is_up(peer) &&
-           !oc_has_stopped(wish) && wish->tokens.len > 0 && oc_links_reach_all(d->m, d->t, peer);
+    return desired != NULL && desired->directory_id != peer->row->directory_id && !oc_is_up(peer) &&
+           !oc_has_stopped(desired) && desired->tokens.len > 0 &&
+           oc_links_reach_all(d->m, d->t, peer);
 }
 
 static bool has_applicant(const struct table_draft *d) {
@@ -218,7 +222,7 @@ static void add_applicants(struct table_draft *d) {
         if (former != NULL) {
             remove_member(d, former);
         }
-        (void)add_member(d, wish_of(d->m, peer)); /* the draft knows of a failure */
+        (void)add_member(d, desired_row_of(d->m, peer)); /* the draft knows of a failure */
     }
 }
 
@@ -409,7 +413,7 @@ struct oc_table *oc_next_table(struct oc_members *m, uint64_t now_ns) {
         return NULL;
     }
     put_out_unlinked(&d);
-    grant_wishes(&d);
+    apply_desired_rows(&d);
     /* A node that comes in can then tell from the table whose leases may still be in force. */
     if (oc_lease_all_old_ended(m, now_ns)) {
         bring_in_linked(&d);
@@ -450,12 +454,12 @@ struct oc_table *oc_next_table_by_force(struct oc_members *m, enum oc_recovery h
     struct oc_member *own = oc_table_find(d.t, m->r->key);
 
     if (own == NULL) {
-        own = add_member(&d, oc_own_wish(m));
+        own = add_member(&d, oc_desired_row(m));
     }
     if (own != NULL && own->row.up) {
-        grant_wish(&d, own, oc_own_wish(m));
+        apply_desired_row(&d, own, oc_desired_row(m));
     } else if (own != NULL) {
-        bring_in(&d, own, oc_own_wish(m));
+        bring_in(&d, own, oc_desired_row(m));
     }
     if (own != NULL) {
         own->row.voter = true;

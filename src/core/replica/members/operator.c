@@ -49,13 +49,13 @@ void oc_replica_move(struct oc_replica *r, struct oc_span addr, struct oc_span t
     struct oc_members *m = r->members;
 
     oc_replica_lock(r);
-    struct oc_row row = *oc_own_wish(m);
+    struct oc_row row = *oc_desired_row(m);
 
     if (!oc_span_equal(row.addr, addr) || !oc_span_equal(row.tokens, tokens)) {
         row.addr = addr;
         row.tokens = tokens;
-        (void)OC_COUNT(oc_member_set(&m->self->wish, &row) == 0);
-        oc_self_wish(m);
+        (void)OC_COUNT(oc_member_set(&m->self->desired, &row) == 0);
+        oc_self_announce(m);
     }
     unlock_and_wake(m);
 }
@@ -153,7 +153,7 @@ void oc_replica_expect_eviction(struct oc_replica *r) {
 }
 
 static bool is_refilling(const struct oc_members *m) {
-    const struct oc_row *own = oc_own_wish(m);
+    const struct oc_row *own = oc_desired_row(m);
 
     if (!oc_is_member(m->self) || m->r->layout == NULL) {
         return false;
@@ -193,11 +193,11 @@ void oc_replica_status(struct oc_replica *r, struct oc_replica_status *ret) {
     const struct oc_members *m = r->members;
 
     oc_replica_lock(r);
-    const struct oc_row *wish = oc_own_wish(m);
+    const struct oc_row *desired = oc_desired_row(m);
 
     *ret = r->stats;
     ret->role = m->drained ? OC_ROLE_REMOVED : (enum oc_role)m->self->row->role;
-    ret->presence = (enum oc_presence_state)wish->presence;
+    ret->presence = (enum oc_presence_state)desired->presence;
     ret->refilling = is_refilling(m);
     ret->withdrawn = m->standing.refuses;
     ret->aside = m->pace.aside;

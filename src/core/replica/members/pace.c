@@ -1,6 +1,6 @@
 /* A member that answers hellos can still hold up every write: its disk is full or slow, or its link
  * is. Each node measures how long its writes wait for each member, and says in its hellos if one is
- * much slower than the rest. That member steps aside for a while: it wishes to be STOPPED, so
+ * much slower than the rest. That member steps aside for a while: it asks to be STOPPED, so
  * writes leave hints for it and wait for no lease.
  *
  * It measures its own store in the same way, since no other node waits for that when it is the

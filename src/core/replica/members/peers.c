@@ -57,7 +57,7 @@ void oc_known_delete(struct oc_members *m, struct peer *peer) {
     oc_hints_free(m, peer);
     oc_ref_put(&peer->seat->ref);
     oc_ref_put(peer->next_seat != NULL ? &peer->next_seat->ref : NULL);
-    oc_member_done(&peer->wish);
+    oc_member_done(&peer->desired);
     oc_buf_done(&peer->unreached);
     oc_buf_done(&peer->forget);
     free(peer);
@@ -104,7 +104,8 @@ void oc_known_link_rows(struct oc_members *m) {
     oc_known_each (peer, m) {
         struct oc_member *member = oc_table_find(m->table, peer->key);
 
-        if (member == NULL || (peer == m->self && member->row.birth != oc_own_wish(m)->birth)) {
+        if (member == NULL ||
+            (peer == m->self && member->row.directory_id != oc_desired_row(m)->directory_id)) {
             peer->row = &no_row;
             peer->load = NULL;
             continue;

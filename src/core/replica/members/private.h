@@ -26,7 +26,7 @@ struct peer {
     struct oc_seat *next_seat; /* ... once that fails; or NULL */
     const struct oc_row *row;  /* in the table; all zero if it has none */
     struct oc_load *load;      /* of that row's seat, or NULL */
-    struct oc_member wish;     /* without a seat: its row is as it wishes. This node has one. */
+    struct oc_member desired;  /* no seat if `row` is as desired, except for this node */
     bool in_ring, ring_active; /* as JOINING or ACTIVE; as ACTIVE */
     uint64_t left_ring_ns;     /* not 0: it only counts as in the ring */
     bool may_have_table;       /* it has one, or has heard that this node is ready to found one */
@@ -43,7 +43,7 @@ struct peer {
     uint64_t asked_ns, asked_view, asked_offset_us, answered_ns, next_hello_ns;
     uint64_t silent_ns, disagreed_ns; /* time that we ran without an answer; without agreement */
 
-    /* Its last word: */
+    /* Its last hello: */
     struct oc_hello heard;    /* without its spans */
     struct oc_buf unreached;  /* as in struct oc_hello */
     struct oc_buf forget;     /* likewise */
@@ -95,7 +95,7 @@ struct oc_vote {
     /* The vote file: */
     uint64_t version, saving_version, saved_version; /* they count its changes */
     uint64_t saving_view;                            /* 0 unless that save has an acceptance */
-    uint64_t saving_birth, saved_birth;
+    uint64_t saving_directory_id, saved_directory_id;
     uint64_t save_ns; /* when the running save began, or when a failed one is tried again */
     enum { OC_SAVE_IDLE, OC_SAVE_RUNS } save;
     uint64_t last_save_took_ns;
@@ -140,7 +140,7 @@ struct oc_members {
     bool drained;
     enum oc_seeds seeds;
     bool had_fallback;
-    uint64_t circle; /* as in struct oc_hello */
+    uint64_t bootstrap_hash; /* as in struct oc_hello */
     bool factor_warned, zone_warned;
 
     struct oc_buf held;    /* struct oc_held_range */
@@ -203,11 +203,11 @@ static inline void oc_members_log(const struct oc_members *m, bool warning, cons
 static inline bool oc_has_table(const struct oc_members *m) {
     return m->table->head.epoch != 0;
 }
-static inline struct oc_row *oc_own_wish(const struct oc_members *m) {
-    return &m->self->wish.row;
+static inline struct oc_row *oc_desired_row(const struct oc_members *m) {
+    return &m->self->desired.row;
 }
 static inline bool oc_is_member(const struct peer *peer) {
-    return peer->row->birth != 0 && peer->row->role != OC_ROLE_REMOVED;
+    return peer->row->directory_id != 0 && peer->row->role != OC_ROLE_REMOVED;
 }
 static inline bool oc_is_up(const struct peer *peer) {
     return peer->row->up != 0;
@@ -219,7 +219,7 @@ static inline bool oc_has_stopped(const struct oc_row *row) {
 /* Whether the process that the table means answers our hellos. */
 static inline bool oc_is_reached(const struct oc_members *m, const struct peer *peer) {
     return peer == m->self ||
-           (peer->link == OC_LINK_WORKS && peer->heard.birth == peer->row->birth);
+           (peer->link == OC_LINK_WORKS && peer->heard.directory_id == peer->row->directory_id);
 }
 static inline bool oc_has_our_table(const struct oc_members *m, const struct peer *peer) {
     return peer == m->self || peer->heard.view == m->table->head.view;
@@ -244,7 +244,7 @@ void oc_known_move(struct peer *peer, struct oc_span addr, struct oc_span tokens
 void oc_known_review_seat(struct peer *peer, bool answered);
 /* Adds a peer for each member of `t`. OC_E_EXHAUSTED. */
 int oc_known_add_members(struct oc_members *m, const struct oc_table *t);
-/* Points each peer to its row. Call it after m->table or our birth has changed. */
+/* Points each peer to its row. Call it after m->table or our directory id has changed. */
 void oc_known_link_rows(struct oc_members *m);
 /* Whether a list of seat keys has this one. */
 bool oc_keys_have(const struct oc_buf *keys, uint64_t key);
@@ -345,7 +345,7 @@ bool oc_removal_clears_the_way(const struct oc_members *m, const struct oc_table
 
 /* Founds a cluster if that is this node's turn. */
 void oc_found_review(struct oc_members *m);
-uint64_t oc_found_circle(const struct oc_members *m);
+uint64_t oc_found_bootstrap_hash(const struct oc_members *m);
 bool oc_found_may(const struct oc_members *m); /* see OC_HELLO_MAY_FOUND */
 /* Whether a node that has left the gossip ring still counts as being in it. */
 bool oc_found_still_awaits(const struct oc_members *m, const struct peer *gone, uint64_t now_ns);
@@ -373,7 +373,7 @@ void oc_absence_take_lease(struct oc_members *m, struct peer *peer);
 void oc_absence_describe(struct oc_members *m, struct oc_layout *l, uint64_t newest_seq);
 /* Sets `hides` in a finished layout, and logs what has changed since the published one. */
 void oc_absence_report(struct oc_members *m, struct oc_layout *l);
-/* The operator's word takes the place of this member's. */
+/* Ends the doubt about this member without its hints, as an operator may ask. */
 void oc_absence_clear(struct oc_members *m, struct peer *peer);
 /* Three numbers of 64 bits for each member: its seat key, `doubt_seq` and two flags. */
 int oc_absence_save(const struct oc_members *m, struct oc_buf *out);
@@ -407,10 +407,10 @@ enum oc_presence_event {
 /* After every event: makes the due transitions, and publishes the layout and the leases. */
 void oc_self_settle(struct oc_members *m, uint64_t now_ns);
 void oc_self_step(struct oc_members *m, enum oc_presence_event event);
-/* Call it after changing our wish. */
-void oc_self_wish(struct oc_members *m);
-/* Whether our row is as we wish it. */
-bool oc_self_is_as_wished(const struct oc_members *m);
+/* Call it after changing our desired row. */
+void oc_self_announce(struct oc_members *m);
+/* Whether the table has our desired row. */
+bool oc_self_is_as_desired(const struct oc_members *m);
 /* Whether the table has this run of ours as up, and knows of any writes that we have lost. */
 bool oc_self_is_admitted(const struct oc_members *m);
 /* Whether every member that is up and answers has told us that it has our table. */

@@ -36,8 +36,8 @@ static void reset(struct oc_members *m, bool keeps_values, struct oc_span witnes
                                 : "the data directory may have lost writes; dropping all values",
                    witness);
     oc_progress_advance(m->r, oc_clock_read(m->r));
-    oc_own_wish(m)->reset_at = m->r->progress;
-    oc_self_wish(m);
+    oc_desired_row(m)->reset_at = m->r->progress;
+    oc_self_announce(m);
     m->layout_due = true;
     if (!keeps_values) {
         m->r->stats.resets++;
@@ -113,7 +113,7 @@ struct oc_progress oc_progress_for(const struct oc_members *m, const struct oc_r
     const struct peer *peer = oc_known_find(m, item->from);
 
     /* A member learns of a reset only from a hello that is ahead of all that it has witnessed. */
-    if (peer == NULL || !may_show(m, peer) || peer->progress.echo < oc_own_wish(m)->reset_at) {
+    if (peer == NULL || !may_show(m, peer) || peer->progress.echo < oc_desired_row(m)->reset_at) {
         return (struct oc_progress){0};
     }
     return oc_progress_own(m->r);
@@ -127,9 +127,9 @@ void oc_progress_tell(struct oc_members *m, const struct peer *to, struct oc_hel
         h->flags |= OC_HELLO_COMPARING;
     }
     h->to_run = to->heard.run;
-    h->to_birth = to->row->birth;
+    h->to_directory_id = to->row->directory_id;
     h->to_progress = to->progress.seen;
-    h->reset_at = oc_own_wish(m)->reset_at;
+    h->reset_at = oc_desired_row(m)->reset_at;
 }
 
 static bool has_gone_back(const struct oc_members *m, const struct peer *peer,
@@ -142,7 +142,7 @@ static bool has_gone_back(const struct oc_members *m, const struct peer *peer,
     if (witnessed.stamp > found.stamp) {
         return true;
     }
-    return witnessed.stamp >= oc_own_wish(m)->reset_at && witnessed.put_seq > found.put_seq;
+    return witnessed.stamp >= oc_desired_row(m)->reset_at && witnessed.put_seq > found.put_seq;
 }
 
 /* A power loss takes only the last moments, and leaves the vote file as it was. */
@@ -152,15 +152,16 @@ static bool was_restored(const struct oc_members *m, struct oc_progress witnesse
 
 static void check_own(struct oc_members *m, struct peer *peer, const struct oc_hello *h,
                       bool is_response) {
-    /* With another birth, the numbers are those of another directory with the same id. */
-    struct oc_progress witnessed =
-        h->to_birth == oc_own_wish(m)->birth ? h->to_progress : (struct oc_progress){0};
+    /* The numbers may be those of another directory with the same node id. */
+    struct oc_progress witnessed = h->to_directory_id == oc_desired_row(m)->directory_id
+                                       ? h->to_progress
+                                       : (struct oc_progress){0};
     bool went_back = has_gone_back(m, peer, witnessed);
 
     peer->progress.echo = witnessed.stamp;
     /* A member that has left answers no hello. */
     if (peer->progress.unconfirmed.stamp != 0 &&
-        (is_response || h->to_run == oc_own_wish(m)->run)) {
+        (is_response || h->to_run == oc_desired_row(m)->run)) {
         peer->progress.unconfirmed = (struct oc_progress){0};
         m->layout_due = m->layout_due || oc_is_member(peer); /* which saves it */
     }
@@ -223,7 +224,7 @@ static void note_comparison(struct oc_members *m, struct peer *peer, const struc
 void oc_progress_hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h,
                       bool is_response) {
     check_own(m, peer, h, is_response);
-    if (h->birth != peer->row->birth) {
+    if (h->directory_id != peer->row->directory_id) {
         return;
     }
     note_comparison(m, peer, h);

@@ -9,7 +9,7 @@ static bool lacks_majority(const struct oc_members *m) {
 }
 
 static bool may_recover(const struct oc_members *m) {
-    return m->stop_by_ns == 0 && !oc_has_stopped(oc_own_wish(m)) && !m->r->closed &&
+    return m->stop_by_ns == 0 && !oc_has_stopped(oc_desired_row(m)) && !m->r->closed &&
            (lacks_majority(m) || (m->standing.refuses && !oc_has_table(m) &&
                                   m->standing.trouble == OC_TROUBLE_NO_TABLE));
 }
@@ -42,7 +42,7 @@ static bool is_ip_address(struct oc_span addr) {
 
 bool oc_recover_succeeds_a_member(const struct oc_members *m) {
     const struct oc_member *former = oc_table_find(m->table, m->r->key);
-    struct oc_span addr = oc_own_wish(m)->addr;
+    struct oc_span addr = oc_desired_row(m)->addr;
 
     if (former == NULL || &former->row == m->self->row) {
         return false;
@@ -51,7 +51,7 @@ bool oc_recover_succeeds_a_member(const struct oc_members *m) {
 }
 
 /* The lost voters may have passed their votes to nodes that joined after our table. Only the seeds
- * of their successors can still name those nodes, so a restart waits for them as a founding does.
+ * of their successors can still name those nodes, so they wait for their seeds as founders do.
  */
 bool oc_recover_awaits_seeds(const struct oc_members *m) {
     return oc_recover_succeeds_a_member(m) && m->seeds != OC_SEEDS_RUNNING &&

@@ -1,26 +1,26 @@
-/* What this node wishes for its own row: catching up, draining and stopping. */
+/* This node's desired row: catching up, draining and stopping. */
 #include "base/plant.h"
 #include "core/replica/members/private.h"
 
 /* Nodes that are signalled within this time of each other stop together, and the table stays. */
 #define STOP_TOGETHER_NS (200 * OC_NS_PER_MS)
 
-/* ---- the wish ---- */
+/* ---- the desired row ---- */
 
-void oc_self_wish(struct oc_members *m) {
-    oc_own_wish(m)->seq++;
+void oc_self_announce(struct oc_members *m) {
+    oc_desired_row(m)->seq++;
     oc_hello_greet_all(m);
 }
 
 bool oc_self_is_admitted(const struct oc_members *m) {
     const struct oc_row *row = m->self->row;
-    const struct oc_row *wish = oc_own_wish(m);
+    const struct oc_row *desired = oc_desired_row(m);
 
-    return row->up && row->run == wish->run && row->reset_at == wish->reset_at;
+    return row->up && row->run == desired->run && row->reset_at == desired->reset_at;
 }
 
-bool oc_self_is_as_wished(const struct oc_members *m) {
-    return oc_self_is_admitted(m) && m->self->row->seq == oc_own_wish(m)->seq;
+bool oc_self_is_as_desired(const struct oc_members *m) {
+    return oc_self_is_admitted(m) && m->self->row->seq == oc_desired_row(m)->seq;
 }
 
 static enum oc_presence_state next_presence(enum oc_presence_state now,
@@ -45,24 +45,24 @@ static enum oc_presence_state next_presence(enum oc_presence_state now,
 }
 
 void oc_self_step(struct oc_members *m, enum oc_presence_event event) {
-    struct oc_row *wish = oc_own_wish(m);
+    struct oc_row *desired = oc_desired_row(m);
 
     m->has_all_hints = m->has_all_hints && event == OC_SELF_CAUGHT_UP;
     /* A fill that is due is remembered while the node is stopped, too. */
     m->incomplete = event == OC_SELF_LOST_RANGES || (m->incomplete && event != OC_SELF_CAUGHT_UP);
     enum oc_presence_state presence =
-        next_presence((enum oc_presence_state)wish->presence, event, m->incomplete);
+        next_presence((enum oc_presence_state)desired->presence, event, m->incomplete);
 
     /* Ranges that are lost during a fill need a new table, which makes every member copy again. */
-    if (wish->presence == presence &&
+    if (desired->presence == presence &&
         !(presence == OC_PRESENCE_FILLING && event == OC_SELF_LOST_RANGES)) {
         return;
     }
-    wish->presence = presence;
-    wish->handed = false;
-    wish->copied_in = 0;
-    wish->replaces = wish->replaces && presence != OC_PRESENCE_READY;
-    oc_self_wish(m);
+    desired->presence = presence;
+    desired->handed = false;
+    desired->copied_in = 0;
+    desired->replaces = desired->replaces && presence != OC_PRESENCE_READY;
+    oc_self_announce(m);
 }
 
 /* ---- invalid entries ---- */
@@ -123,7 +123,7 @@ static struct poll take_poll(const struct oc_members *m) {
             continue;
         }
         if (answers && (flags & OC_HELLO_STOPS) == 0 &&
-            (peer->wish.seat == NULL || !oc_has_stopped(&peer->wish.row))) {
+            (peer->desired.seat == NULL || !oc_has_stopped(&peer->desired.row))) {
             p.takers++;
         }
         p.known = p.known && oc_has_our_table(m, peer);
@@ -144,7 +144,7 @@ bool oc_self_table_is_known(const struct oc_members *m) {
 }
 
 static void catch_up(struct oc_members *m, const struct poll *p) {
-    uint64_t presence = oc_own_wish(m)->presence;
+    uint64_t presence = oc_desired_row(m)->presence;
 
     m->has_all_hints = !p->behind && atomic_load(&m->r->recover_from) == 0;
     if (!m->has_all_hints) {
@@ -193,21 +193,21 @@ static bool has_handed_over(const struct oc_members *m, const struct poll *p) {
         (m->table->head.factor > 1 ? are_other_owners_ready(m)
                                    : row->role == OC_ROLE_JOINING && p->known && !p->copied);
 
-    return oc_self_is_as_wished(m) && (copied || spare) && m->hand != OC_HAND_DUE && !p->owed;
+    return oc_self_is_as_desired(m) && (copied || spare) && m->hand != OC_HAND_DUE && !p->owed;
 }
 
 static void leave_table(struct oc_members *m, bool handed_over) {
-    struct oc_row *wish = oc_own_wish(m);
+    struct oc_row *desired = oc_desired_row(m);
     bool has_no_hints =
         m->r->stats.hints == 0 || (handed_over && m->hand == OC_HAND_DONE && !m->has_later_hints);
     bool has_copied = handed_over && m->r->refused_generation != m->copied_generation &&
                       m->self->row->presence == OC_PRESENCE_STOPPING && !m->r->layout->hides;
 
     oc_self_step(m, OC_SELF_STOP);
-    wish->copied_in = has_copied ? m->r->layout->epoch : 0;
-    wish->handed = has_no_hints && oc_self_is_admitted(m) && oc_progress_is_compared(m);
+    desired->copied_in = has_copied ? m->r->layout->epoch : 0;
+    desired->handed = has_no_hints && oc_self_is_admitted(m) && oc_progress_is_compared(m);
     m->has_left = true;
-    oc_self_wish(m);
+    oc_self_announce(m);
 }
 
 static void stop(struct oc_members *m, const struct poll *p, uint64_t now_ns) {
@@ -228,7 +228,7 @@ static void stop(struct oc_members *m, const struct poll *p, uint64_t now_ns) {
      */
     atomic_store(&m->r->open_writes.closed, handed_over);
     if ((handed_over && m->r->open_writes.count == 0) || !serves || now_ns >= m->stop_by_ns ||
-        oc_has_stopped(oc_own_wish(m))) {
+        oc_has_stopped(oc_desired_row(m))) {
         leave_table(m, handed_over);
     } else {
         oc_self_step(m, OC_SELF_HAND_OVER);
@@ -236,7 +236,7 @@ static void stop(struct oc_members *m, const struct poll *p, uint64_t now_ns) {
 }
 
 static void choose_fallback(struct oc_members *m) {
-    struct oc_row *wish = oc_own_wish(m);
+    struct oc_row *desired = oc_desired_row(m);
     bool fallback = false;
 
     oc_known_each (peer, m) {
@@ -247,29 +247,29 @@ static void choose_fallback(struct oc_members *m) {
     }
     m->fallback = fallback;
     m->layout_due = true;
-    wish->wanted_factor = fallback ? 1 : m->r->cfg.factor;
+    desired->wanted_factor = fallback ? 1 : m->r->cfg.factor;
     if (!oc_has_table(m)) { /* It is given values by the ring, each with one copy. */
         m->had_fallback = true;
         m->table->head.factor = 1;
-        wish->role = OC_ROLE_FULL;
+        desired->role = OC_ROLE_FULL;
     }
-    oc_self_wish(m);
+    oc_self_announce(m);
     oc_members_log(m, fallback,
                    fallback ? "replication is off: a node of the ring does not replicate"
                             : "replication is on again",
                    OC_SPAN_EMPTY);
 }
 
-static void make_wishes(struct oc_members *m, uint64_t now_ns) {
-    struct oc_row *wish = oc_own_wish(m);
+static void update_desired_row(struct oc_members *m, uint64_t now_ns) {
+    struct oc_row *desired = oc_desired_row(m);
     struct poll p = take_poll(m);
 
     /* Not while it joins: the join must end first. */
-    if (m->drain_due && wish->role == OC_ROLE_FULL && oc_is_member(m->self)) {
-        wish->role = OC_ROLE_DRAINING;
-        oc_self_wish(m);
+    if (m->drain_due && desired->role == OC_ROLE_FULL && oc_is_member(m->self)) {
+        desired->role = OC_ROLE_DRAINING;
+        oc_self_announce(m);
     }
-    if (oc_self_is_as_wished(m) && p.known && now_ns < atomic_load(&m->r->fresh_ns)) {
+    if (oc_self_is_as_desired(m) && p.known && now_ns < atomic_load(&m->r->fresh_ns)) {
         catch_up(m, &p);
     }
     if (m->stop_by_ns == 0) {
@@ -334,24 +334,25 @@ static uint64_t find_flags(const struct oc_members *m, uint64_t now_ns) {
 
 static void update_hello(struct oc_members *m, uint64_t now_ns) {
     uint64_t flags = find_flags(m, now_ns);
-    uint64_t circle = oc_has_table(m) ? 0 : oc_found_circle(m);
+    uint64_t bootstrap_hash = oc_has_table(m) ? 0 : oc_found_bootstrap_hash(m);
     bool unreached = list_members(m, &m->unreached, is_unreached);
     bool forget = list_members(m, &m->forget, is_forgotten);
 
     /* The members need not know at once of more hints, or of another pass. */
     uint64_t gone = m->hello_flags & ~flags & ~(uint64_t)(OC_HELLO_COPIED | OC_HELLO_QUIET);
 
-    if (unreached || forget || circle != m->circle || (flags & ~m->hello_flags) != 0 || gone != 0) {
+    if (unreached || forget || bootstrap_hash != m->bootstrap_hash ||
+        (flags & ~m->hello_flags) != 0 || gone != 0) {
         oc_hello_greet_all(m);
     }
     m->hello_flags = flags;
-    m->circle = circle;
+    m->bootstrap_hash = bootstrap_hash;
 }
 
 static void review(struct oc_members *m, uint64_t now_ns) {
     oc_standing_review(m, now_ns);
     oc_view_publish(m, now_ns);
-    make_wishes(m, now_ns);
+    update_desired_row(m, now_ns);
     oc_lease_publish(m, now_ns);
     update_hello(m, now_ns);
 }

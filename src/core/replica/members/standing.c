@@ -46,7 +46,7 @@ static enum oc_trouble find_trouble(const struct oc_members *m) {
         return twin ? OC_TROUBLE_TWIN : OC_TROUBLE_NO_MAJORITY;
     }
     /* A node that is out of its own accord still forwards requests. */
-    if (oc_self_is_admitted(m) || m->drained || oc_has_stopped(oc_own_wish(m))) {
+    if (oc_self_is_admitted(m) || m->drained || oc_has_stopped(oc_desired_row(m))) {
         return OC_TROUBLE_NONE;
     }
     return OC_TROUBLE_LEFT_OUT;

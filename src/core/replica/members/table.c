@@ -230,7 +230,8 @@ static int get_member(struct oc_table *t, struct oc_row *row, const struct oc_ta
         return OC_E_INVALID;
     }
     if (row->tokens.len == 0) {
-        if (known == NULL || known->row.birth != row->birth || known->row.seated != row->seated) {
+        if (known == NULL || known->row.directory_id != row->directory_id ||
+            known->row.seated != row->seated) {
             return OC_E_NOT_FOUND;
         }
         row->tokens = known->row.tokens;

@@ -111,7 +111,7 @@ static bool awaits_copies(const struct oc_table *t, const struct oc_row *row) {
 /* A member that is out may still finish its last writes. */
 static bool all_write_to_standbys(const struct oc_members *m) {
     oc_known_each (peer, m) {
-        if (peer == m->self || peer->row->birth == 0) {
+        if (peer == m->self || peer->row->directory_id == 0) {
             continue;
         }
         if ((oc_is_up(peer) && peer->heard.run != peer->row->run) ||
@@ -220,13 +220,13 @@ static bool note_removals(struct oc_members *m, const struct oc_layout *l, bool 
                 ? !member->up || member->role != OC_ROLE_DRAINING
                 : l->members[now].role < member->role && l->members[now].role == OC_ROLE_JOINING) {
             gone = true;
-            from_zone = from_zone || member->seat->zone_key == m->self->wish.seat->zone_key;
+            from_zone = from_zone || member->seat->zone_key == m->self->desired.seat->zone_key;
         }
     }
     bool lacks = gone && (gained || copying) && l->factor > 1;
 
     if (lacks && from_zone) {
-        oc_own_wish(m)->replaces = true;
+        oc_desired_row(m)->replaces = true;
     }
     return lacks;
 }

@@ -24,7 +24,7 @@ static bool is_saved(const struct oc_vote *v) {
 
 /* A table that has this run is later than any in which an earlier run has voted. */
 static bool is_table_of_this_run(const struct oc_members *m) {
-    return m->self->row->run == oc_own_wish(m)->run;
+    return m->self->row->run == oc_desired_row(m)->run;
 }
 
 void oc_vote_enter_table(struct oc_members *m) {
@@ -39,7 +39,7 @@ void oc_vote_enter_table(struct oc_members *m) {
 /* A restored directory or a damaged file may lack a vote for a table that is in force elsewhere.
  * Its successor must come from the other voters, unless all of them say that there is none. */
 static bool may_have_lost_votes(const struct oc_members *m) {
-    bool restored = m->progress.restored && m->self->row->reset_at != oc_own_wish(m)->reset_at;
+    bool restored = m->progress.restored && m->self->row->reset_at != oc_desired_row(m)->reset_at;
 
     if (!restored && !m->vote.damaged) {
         return false;
@@ -53,8 +53,8 @@ static bool may_have_lost_votes(const struct oc_members *m) {
 }
 
 static bool is_fit_to_vote(const struct oc_members *m) {
-    return m->vote.saved_birth == oc_own_wish(m)->birth && !m->vote.save_failed && !m->closing &&
-           !may_have_lost_votes(m);
+    return m->vote.saved_directory_id == oc_desired_row(m)->directory_id && !m->vote.save_failed &&
+           !m->closing && !may_have_lost_votes(m);
 }
 
 static bool is_save_late(const struct oc_vote *v, uint64_t now_ns) {
@@ -149,7 +149,7 @@ static uint64_t index_of(const struct oc_members *m, const struct peer *voter) {
 }
 
 void oc_vote_hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
-    if (!peer->row->voter || h->birth != peer->row->birth ||
+    if (!peer->row->voter || h->directory_id != peer->row->directory_id ||
         (h->ballot != 0 && h->ballot % OC_MEMBERS_MAX != index_of(m, peer)) ||
         oc_max(h->ballot, h->promised) > OC_STAMP_MAX / 2) {
         return;
@@ -411,7 +411,7 @@ static int put_file(const struct oc_members *m, struct oc_buf *out) {
     if (rc == 0) {
         rc = oc_journal_frame(out, &(struct oc_journal_record){
                                        .self = m->r->key,
-                                       .birth = oc_own_wish(m)->birth,
+                                       .directory_id = oc_desired_row(m)->directory_id,
                                        .table = oc_buf_span(&table),
                                        .incomplete = v->damaged,
                                        .promised = v->promised,
@@ -447,7 +447,7 @@ void oc_vote_save_due(struct oc_replica_io *io, uint64_t now_ns) {
         v->save = OC_SAVE_RUNS;
         v->save_ns = now_ns;
         v->saving_version = v->version;
-        v->saving_birth = oc_own_wish(m)->birth;
+        v->saving_directory_id = oc_desired_row(m)->directory_id;
         v->saving_view = v->accepted != 0 ? m->table->head.view : 0;
     } else {
         note_failure(m, now_ns);
@@ -470,7 +470,7 @@ void oc_replica_vote_saved(struct oc_replica *r, int code) {
         v->save_failed = false;
         v->last_save_took_ns = now_ns - v->save_ns;
         v->saved_version = v->saving_version;
-        v->saved_birth = v->saving_birth;
+        v->saved_directory_id = v->saving_directory_id;
         v->binds = v->binds || (v->saving_view != 0 && v->saving_view == m->table->head.view);
     }
     oc_known_each (peer, m) {
@@ -487,9 +487,9 @@ static int take_record(struct oc_members *m, const struct oc_journal_record *rec
     struct oc_vote *v = &m->vote;
     struct oc_table *t = NULL;
 
-    v->saved_birth = record->birth;
-    if (record->birth > oc_own_wish(m)->birth) {
-        oc_own_wish(m)->birth = record->birth;
+    v->saved_directory_id = record->directory_id;
+    if (record->directory_id > oc_desired_row(m)->directory_id) {
+        oc_desired_row(m)->directory_id = record->directory_id;
         oc_known_link_rows(m);
     }
     if (record->table.len == 0) {
