@@ -138,9 +138,7 @@ void lose_the_disks_of_former_voters(void) {
     expect_service(&sim.nodes[3], false);
 }
 
-/* Node 3 is cut off while nodes 4 and 5 take over. Only the seeds of the emptied nodes tell of
- * them.
- */
+/* Node 3 is cut off while nodes 4 and 5 take over. Only the emptied nodes' seeds name them. */
 void lose_the_disks_beside_new_nodes(void) {
     begin_overlap();
     cut_in_two(1u << 3);
