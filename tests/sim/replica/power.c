@@ -299,3 +299,21 @@ void lose_power_and_start_alone(void) {
     start(&sim.nodes[1]);
     sim_world_run(4000);
 }
+
+/* Only the vote file still tells the node that its values have other copies. */
+void lose_power_and_the_journal(void) {
+    struct sim_node *n = &sim.nodes[1];
+
+    sim.idle = true;
+    sim_world_run(1000);
+    sim_node_kill(n);
+    sim_node_lose_power(n);
+    n->journal.len = 0;
+    start(n);
+    settle();
+    sim.errors_until_ns = in_ms(sim_failover_ms());
+    sim_node_kill(&sim.nodes[2]);
+    sim.idle = false;
+    sim_world_run(5000);
+    start(&sim.nodes[2]);
+}

@@ -137,5 +137,6 @@ void lose_power_and_an_hour(void);
 void lose_power_and_a_moment(void);
 void lose_power_after_a_pause(void);
 void lose_power_and_start_alone(void);
+void lose_power_and_the_journal(void);
 
 #endif

@@ -587,6 +587,7 @@ const struct script sim_scripts[] = {
     SCRIPT(lose_power_and_a_moment, 3, 4, 0),
     SCRIPT(lose_power_and_an_hour, 3, 4, 0),
     SCRIPT(lose_power_and_start_alone, 2, 2, 0),
+    SCRIPT(lose_power_and_the_journal, 2, 3, REMOVES),
     SCRIPT(lose_power_everywhere, 3, 4, 0),
     SCRIPT(lose_power_with_hints, 2, 3, 0),
     SCRIPT(lose_power_with_syncs, 3, 3, 0),

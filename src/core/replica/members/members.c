@@ -68,8 +68,14 @@ static int load(struct oc_members *m, const struct oc_replica_config *cfg) {
         m->longest_lease_ms = oc_max(m->longest_lease_ms, member->row.lease_ms);
     }
     oc_progress_start(m);
+    uint64_t journal_factor = m->table->head.factor;
+
     if (oc_vote_load(m, cfg->vote, cfg->vote_damaged) != 0) {
         return OC_E_EXHAUSTED;
+    }
+    /* The journal has lost the table, so values that were dropped above have no refill yet. */
+    if (journal_factor == 1 && m->table->head.factor > 1) {
+        m->incomplete = true;
     }
     start_self(m, cfg);
     return 0;
