@@ -7,6 +7,7 @@ import pytest
 from cluster import LONG_LEASE, all_joined, free_ports, start_together, stop_all
 from harness import wait_for
 from history import Replica, close_all, replicas
+from netns import in_namespace, run
 from test_replication_admin import cli_of
 
 KEYS = [f"{i}/key" for i in range(60)]
@@ -106,6 +107,24 @@ def test_emptied_nodes_wait_for_all_their_seeds(nodes, tmp_path):
         assert read(survivor) == {None}
     finally:
         close_all([silent])
+
+
+@in_namespace
+def test_a_seed_counts_if_it_answers_at_an_address_that_gossip_does_not_list(nodes):
+    """As behind NAT, or for a minute after a node has moved."""
+    run("ip", "link", "set", "lo", "up")
+    *lost, survivor = nodes
+    survivor.args += ["-cluster-addr", f"0.0.0.0:{survivor.gossip}"]
+    form(nodes)
+    write(survivor, b"old")
+    for node in lost:
+        node.kill()
+    for node in lost:
+        shutil.rmtree(node.directory)
+        node.args += ["-seeds", f"127.0.0.2:{survivor.gossip}"]
+        node.start(wait_ready=False)
+    all_joined(nodes)
+    assert read(survivor) == {None}
 
 
 def test_recover_says_what_it_drops_and_can_keep_it(nodes):

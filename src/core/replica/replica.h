@@ -184,6 +184,7 @@ enum oc_seeds {
     OC_SEEDS_FOUND,   /* each has answered at some time */
     OC_SEEDS_NONE,    /* this node has none */
     OC_SEEDS_RUNNING, /* each is among the contacts now, so none is a node that has gone */
+    OC_SEEDS_DEAD,    /* each was found, but gossip has declared one dead */
 };
 /* It matters until there is a table, and while this node refuses requests. */
 void oc_replica_set_seeds(struct oc_replica *r, enum oc_seeds seeds);

@@ -182,7 +182,7 @@ enum oc_hello_flags {
     OC_HELLO_STANDBYS = 65536, /* its writes reach a key's standby; not those of 0.8.0 */
     /* Its table has its id with another data directory, whose process has provably ended. */
     OC_HELLO_SUCCESSOR = 131072,
-    OC_HELLO_AWAITS_SEEDS = 262144, /* ... but one of its seeds leads to no running node */
+    OC_HELLO_AWAITS_SEEDS = 262144, /* ... but one of its seeds has not answered, or is dead */
 };
 
 /* A journal record holds one of: the state; `settled`; one hint; a finished purge, as a hint for

@@ -73,6 +73,7 @@ struct oc_membership_stats {
     bool found_seeds;    /* every address of every seed has answered, or is a member's */
     const char *refusal; /* why this node does not enter the ring, as a literal; or NULL */
     bool seeds_run;      /* ... and is that of a live member */
+    bool has_dead_seed;  /* ... but one is that of a dead member */
     char awaited[160];   /* the address that keeps it from finding its cluster, and why; or empty */
 };
 

@@ -201,8 +201,8 @@ void oc_join_check_seeds(struct oc_membership *m);
 void oc_join_seeds_found(struct oc_membership *m);
 /* A push/pull with `to` has ended with the result of oc_swim_push_pull_reply. */
 void oc_join_answered(struct oc_membership *m, const struct oc_swim_addr *to, int result);
-/* Sets stats.found_seeds, stats.seeds_run and stats.awaited. The seeds are found once none is left
- * that could belong to a cluster that this node has not met. */
+/* Sets stats.awaited and the flags about seeds. The seeds are found once none is left that could
+ * belong to a cluster that this node has not met. */
 void oc_join_review_seeds(struct oc_membership *m);
 /* Gives gossip the id of this node's cluster, so that it refuses other clusters. */
 void oc_join_follow_home(struct oc_membership *m);

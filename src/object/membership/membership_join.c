@@ -171,9 +171,19 @@ static bool is_sought_family(const struct oc_membership *m, const struct oc_swim
     return addr->len == m->own.len || !m->sought_own_family;
 }
 
-static const struct oc_swim_addr *find_dead_seed(const struct oc_membership *m) {
+static bool do_seeds_run(const struct oc_membership *m) {
     for (size_t i = 0; i < m->resolved_count; i++) {
         if (is_sought_family(m, &m->sought[i]) && !oc_swim_is_live_at(m->swim, &m->sought[i])) {
+            return false;
+        }
+    }
+    return true;
+}
+
+/* Not one that answers at an address which gossip does not list, as after a move or behind NAT. */
+static const struct oc_swim_addr *find_dead_seed(const struct oc_membership *m) {
+    for (size_t i = 0; i < m->resolved_count; i++) {
+        if (oc_swim_knows(m->swim, &m->sought[i]) && !oc_swim_is_live_at(m->swim, &m->sought[i])) {
             return &m->sought[i];
         }
     }
@@ -224,7 +234,8 @@ void oc_join_review_seeds(struct oc_membership *m) {
     m->stats.found_seeds = !awaits_seeds(m, why, sizeof m->stats.awaited);
     const struct oc_swim_addr *dead = founds && m->stats.found_seeds ? find_dead_seed(m) : NULL;
 
-    m->stats.seeds_run = founds && m->stats.found_seeds && dead == NULL;
+    m->stats.seeds_run = founds && m->stats.found_seeds && do_seeds_run(m);
+    m->stats.has_dead_seed = dead != NULL;
     if (j->foreign.len > 0 && (j->state == OC_JOIN_WAITING || founds)) {
         (void)oc_swim_addr_format(addr, &j->foreign);
         (void)snprintf(why, sizeof m->stats.awaited,
@@ -250,10 +261,9 @@ void oc_join_follow_home(struct oc_membership *m) {
 
 void oc_join_tick(struct oc_membership *m) {
     uint64_t now_ns = oc_membership_now(m).mono_ns;
-    bool awaits = !m->stats.found_seeds || (m->join.home == 0 && !m->stats.seeds_run);
 
     /* Gossip asks only about once a minute, and a node with a new disk waits for all its seeds. */
-    if (atomic_load(&m->held) && awaits) {
+    if (atomic_load(&m->held) && (!m->stats.found_seeds || m->stats.has_dead_seed)) {
         oc_membership_look(m);
     }
     if (m->stats.awaited[0] != 0 && m->join.foreign.len == 0 && now_ns >= m->join.seed_warning_ns) {

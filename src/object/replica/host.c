@@ -182,6 +182,9 @@ static enum oc_seeds seeds_of(struct oc_replication *rep) {
     if (!stats.has_seeds) {
         return OC_SEEDS_NONE;
     }
+    if (stats.has_dead_seed) {
+        return OC_SEEDS_DEAD;
+    }
     return stats.seeds_run ? OC_SEEDS_RUNNING : OC_SEEDS_FOUND;
 }
 

@@ -191,7 +191,7 @@ static void take_step(struct oc_replica_io *io, uint8_t type, struct oc_span byt
         OC_CHECK(world.answered);
     } else if (type % STEPS == TICK) {
         world.now_ns += (uint64_t)variant * 20 * OC_NS_PER_MS;
-        oc_replica_set_seeds(io->replica, (enum oc_seeds)(variant % 4));
+        oc_replica_set_seeds(io->replica, (enum oc_seeds)(variant % 5));
         oc_replica_tick(io);
         end_save(io);
         deliver_callbacks(bytes.len % (OC_ANSWER_COMING + 1));

@@ -53,8 +53,8 @@ bool oc_recover_succeeds_a_member(const struct oc_members *m) {
 /* The lost voters may have passed their votes to nodes that joined after our table. Only the seeds
  * of their successors can still name those nodes, so these wait for them as founders do. */
 bool oc_recover_awaits_seeds(const struct oc_members *m) {
-    return oc_recover_succeeds_a_member(m) && m->seeds != OC_SEEDS_RUNNING &&
-           m->seeds != OC_SEEDS_NONE;
+    return oc_recover_succeeds_a_member(m) &&
+           (m->seeds == OC_SEEDS_MISSING || m->seeds == OC_SEEDS_DEAD);
 }
 
 static bool may_succeed(const struct oc_members *m, const struct peer *peer) {
