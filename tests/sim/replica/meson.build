@@ -48,7 +48,7 @@ replica_pinned = [
   ['a node that returns gets the values that were handed over meanwhile', 'change_at_random/1', '3'],
   ['a join does not remove the member with the only copies', 'return_after_a_join/1', '1'],
   ['a cluster does not start again beside a silent member', 'lose_the_disks_of_former_voters/2', '1'],
-  ['a cluster does not start again beside a silent seed', 'lose_the_disks_beside_new_nodes/2', '1'],
+  ['a cluster does not start again beside a silent seed', 'lose_the_disks_beside_new_nodes/2', '2'],
   ['a node that has lost its whole journal is refilled', 'lose_power_and_the_journal/2', '3'],
   ['three nodes survive a crash right after a scale-in', 'crash_after_a_scale_in/2', '1'],
   ['a node with a damaged vote file needs every voter', 'start_with_a_damaged_vote/2', '1'],

@@ -132,6 +132,7 @@ void lose_the_disks_of_former_voters(void) {
     for (uint32_t i = 1; i <= 2; i++) {
         sim_node_erase(&sim.nodes[i]);
         start(&sim.nodes[i]);
+        sim.nodes[i].seeds = 1u << 3; /* so only the table names node 4 */
     }
     sim_world_run(20000);
     expect_service(&sim.nodes[4], true);
