@@ -46,16 +46,19 @@ class ModelEdits:
         """Call note() first."""
         return self._kept or Parts(models)
 
-    def note(self, models: Sequence[Any], writer: Writer, is_idle: bool = True) -> None:
+    def forget_walk(self) -> None:
+        self._kept = None
+
+    def note(self, models: Sequence[Any], writer: Writer, keeps_walk: bool = False) -> None:
         """Attributes the changes since the last call.
 
-        An idle engine keeps no walk, so a tensor that a program then replaces is freed at once.
+        A walk that is kept makes the next call cheap, but delays the release of replaced tensors.
         """
         if not (self._kept and self._kept.are_those_of(models)):
-            self._kept = None if is_idle else KeptParts(models)
+            self._kept = KeptParts(models) if keeps_walk else None
         marks = self.parts(models).marks()
-        if is_idle:
-            self._kept = None
+        if not keeps_walk:
+            self.forget_walk()
         if marks == self._marks:
             return
         changed = {name for name, mark in self._marks.items() if marks.get(name) != mark}

@@ -5,9 +5,10 @@ from __future__ import annotations
 import functools
 import itertools
 import operator
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
+from torch import Tensor
 from torch.nn.modules import module as torch_module
 
 from .code_identity import LIBRARIES
@@ -16,7 +17,6 @@ from .weight_checksum import is_wrapper, plain_tensors
 from .weight_signs import Sampler, modules_of, plain, tensors_of
 
 _TABLES = ("_parameters", "_buffers", "_modules", "_forward_hooks", "_forward_pre_hooks")
-_GLOBAL_TABLES = (torch_module._global_forward_hooks, torch_module._global_forward_pre_hooks)
 
 
 class Parts:
@@ -64,42 +64,36 @@ class KeptParts(Parts):
 
     def __init__(self, models: Sequence[Any]) -> None:
         super().__init__(models)
-        fields = list(map(vars, self.modules.values()))
-        tables = [*fields, *_GLOBAL_TABLES, *(each[name] for each in fields for name in _TABLES)]
+        inner = [vars(each).get(name) for each in self.modules.values() for name in _TABLES]
+        dicts = [each for each in inner if isinstance(each, dict)]
+        self._has_only_dicts = len(dicts) == len(inner)  # TorchScript has tables of its own.
+        tables = self._outer_tables() + dicts
         self._empty = [each for each in tables if not each]
-        self._tables = [each for each in tables if each]
-        self._copies = [dict(each.items()) for each in self._tables]
-        self._slots = [each[name].values() for each in fields for name in _TABLES[:2] if each[name]]
-        self._tensors = self._list_tensors()
-        self._wrappers = list(filter(is_wrapper, self._tensors))
-        self._inner, self._types = plain(self._wrappers), list(self.classes.values())
-        self._distinct_classes = set(self._types)
-        self._methods = self._list_methods()
+        self._keys = [each.keys() for each in tables if each]
+        self._values = [each.values() for each in tables if each]
+        values = itertools.chain.from_iterable(self._values)
+        self._wrappers = [v for v in values if issubclass(type(v), Tensor) and is_wrapper(v)]
+        self._distinct_classes = set(self.classes.values())
+        self._objects = list(self._list_objects(models))
 
     def are_those_of(self, models: Sequence[Any]) -> bool:
-        """`==` tries identity first, so it examines only a value that was replaced."""
-        return (
-            _are_identical(models, self.models)
-            and _are_identical(self._list_tensors(), self._tensors)
-            and _are_identical(plain(self._wrappers), self._inner)
-            and self._list_methods() == self._methods
-            and list(map(type, self.modules.values())) == self._types
-            and not any(self._empty)
-            and self._has_equal_tables()
-        )
-
-    def _has_equal_tables(self) -> bool:
-        try:
-            return self._tables == self._copies
-        except (RuntimeError, ValueError):  # Two tensors or arrays have no single truth value.
+        """It compares by identity, because `==` runs a value's own code and may read a tensor."""
+        if not self._has_only_dicts or any(self._empty):
             return False
+        found = list(self._list_objects(models))
+        return len(found) == len(self._objects) and all(map(operator.is_, found, self._objects))
 
-    def _list_tensors(self) -> list[Any]:
-        return list(itertools.chain.from_iterable(self._slots))
+    def _outer_tables(self) -> list[dict[Any, Any]]:
+        hooks = torch_module._global_forward_hooks, torch_module._global_forward_pre_hooks
+        return [*map(vars, self.modules.values()), *hooks]
 
-    def _list_methods(self) -> list[object]:
-        return [getattr(each, "forward", None) for each in self._distinct_classes]
-
-
-def _are_identical(these: Sequence[Any], those: Sequence[Any]) -> bool:
-    return len(these) == len(those) and all(map(operator.is_, these, those))
+    def _list_objects(self, models: Sequence[Any]) -> Iterator[object]:
+        return itertools.chain(
+            models,
+            self._outer_tables(),
+            map(type, self.modules.values()),
+            [getattr(each, "forward", None) for each in self._distinct_classes],
+            plain(self._wrappers),
+            itertools.chain.from_iterable(self._keys),
+            itertools.chain.from_iterable(self._values),
+        )

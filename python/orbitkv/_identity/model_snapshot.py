@@ -8,7 +8,7 @@ from typing import Any
 
 import torch
 
-from .weight_signs import Sampler, modules_of, tensors_of, uncounted, versions_of
+from .weight_signs import modules_of, signs_of, tensors_of, uncounted
 
 
 class Snapshot:
@@ -18,9 +18,8 @@ class Snapshot:
         tensors = tensors_of(models)
         self.lacks_counters = bool(uncounted(tensors))
         self.tensors = [each for each in tensors + constants if each.dim() > 0]
-        self.versions = versions_of(self.tensors)
-        self._sampler = Sampler(tensors + constants)
-        self._signs = self._sampler.signs()
+        self._scales = [each for each in tensors + constants if each.dim() == 0]
+        self.signs, self._scale_signs = signs_of(self.tensors), signs_of(self._scales)
         watched = set(map(id, tensors + constants))
         slots = [
             (table, name, member)
@@ -40,7 +39,7 @@ class Snapshot:
             return True
 
     def has_other_samples(self) -> bool:
-        return self._sampler.signs() != self._signs
+        return (signs_of(self.tensors), signs_of(self._scales)) != (self.signs, self._scale_signs)
 
 
 def find_models() -> list[Any]:

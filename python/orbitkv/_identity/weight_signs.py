@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import itertools
+import operator
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
@@ -36,7 +37,7 @@ class Sampler:
 
     def __init__(self, tensors: Sequence[Any]) -> None:
         self.tensors = tensors
-        self._versions: list[tuple[int, int, int]] = []  # when the views were made
+        self._state: object = None  # of the tensors, when the views were made
         self._views: list[dict[int, Any]] = []
 
     @functools.cached_property
@@ -47,8 +48,9 @@ class Sampler:
         """Its cost depends on the number of tensors, not their sizes. It waits for their device."""
         versions, samples = versions_of(self.tensors), [b""] * len(self.tensors)
         with torch.no_grad(), torch._C.DisableTorchFunctionSubclass():
-            if versions != self._versions:
-                self._versions, self._views = versions, _views_of(self.tensors)
+            state = versions, list(map(operator.attrgetter("shape", "dtype"), self.tensors))
+            if state != self._state:
+                self._state, self._views = state, _views_of(self.tensors)
             for group in self._views:
                 joined = torch.cat(list(group.values())).contiguous().view(torch.uint8)
                 data, start = joined.cpu().numpy().tobytes(), 0
@@ -128,7 +130,7 @@ def _views_of(tensors: Sequence[Any]) -> list[dict[int, Any]]:
     for index, tensor in enumerate(tensors):
         if not is_readable(tensor):
             continue
-        numbers = tensor.as_strided(*_spacing(tensor.shape, tensor.stride()))
+        numbers = tensor.data.as_strided(*_spacing(tensor.shape, tensor.stride()))
         if numbers.element_size() == 1:  # Not every such type can be concatenated.
             numbers = numbers.view(torch.uint8)
         groups.setdefault((numbers.device, numbers.dtype), {})[index] = numbers

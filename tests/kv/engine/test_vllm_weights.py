@@ -296,6 +296,12 @@ def test_generate_looks_for_writes_once_and_keeps_sharing(in_turn):
     assert result == {"samples": [1, 1], "cached": HIT}
 
 
+@pytest.mark.parametrize("ending", ["last token", "abort"])
+def test_the_walk_of_a_programs_loop_ends_with_its_requests(in_turn, ending):
+    looping = applying("weight_cases:replace_a_weight_after_a_loop", ending=ending)
+    assert in_turn("dense", looping) == [[[True, True]]]
+
+
 @pytest.mark.parametrize(
     "kind", [None, "hook", "forward", "buffer", "merge", "number", "parameter", "fused optimizer"]
 )

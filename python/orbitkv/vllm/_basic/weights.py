@@ -111,7 +111,7 @@ class Weights:
         is_due = start_s >= self._next_sample_s or self.is_exposed
         # PyTorch numbers the hooks of the whole process.
         if not is_due and RemovableHandle.next_id == self._next_hook:
-            return versions_of(snapshot.tensors) != snapshot.versions
+            return versions_of(snapshot.tensors) != snapshot.signs.versions
         self._next_hook = RemovableHandle.next_id
         has_signs = snapshot.has_other_samples() or self._edits.has_other_fields(models)
         spacing_s = (time.monotonic() - start_s) * _SAMPLE_SPACING

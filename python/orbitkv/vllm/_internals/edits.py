@@ -40,6 +40,7 @@ def _or_else(answer: object) -> Callable[[Callable[..., Any]], Callable[..., Any
                 return answer if worker in _unreadable else inspect(worker, *args)
             except Exception:  # A model can have layers and tensors of any kind.
                 _unreadable.add(worker)
+                forget_walk(worker)
                 REPORTED.add(Unknown.MODEL)
                 logging.getLogger("orbitkv").warning(
                     "OrbitKV cannot inspect the model, so it loads and saves no blocks",
@@ -56,16 +57,23 @@ def models_of(worker: Any) -> list[Any]:
     return [model for model in (worker.get_model(), worker.get_draft_model()) if model is not None]
 
 
+def forget_walk(worker: Any) -> None:
+    if worker in _edits:
+        _edits[worker].forget_walk()
+
+
 def code(worker: Any, is_built_in: bool) -> Code:
     return describe_code(models_of(worker), is_built_in)
 
 
 @_or_else(None)
-def hand_over(worker: Any, past: Writer, upcoming: Writer, is_idle: bool, is_shared: bool) -> None:
+def hand_over(
+    worker: Any, past: Writer, upcoming: Writer, is_idle: bool, is_shared: bool, is_in_loop: bool
+) -> None:
     """If `is_shared`, a program may have written to the weights even during the engine's steps."""
     for watch in adapter_watches(worker):
         watch.hand_over(past, upcoming, is_idle)
-    _edits_of(worker).note(models_of(worker), past, is_idle)
+    _edits_of(worker).note(models_of(worker), past, keeps_walk=is_in_loop and not is_idle)
     if worker in _moving:
         writer = Writer.PROGRAM if is_shared and past is Writer.ENGINE else past
         _moving[worker].note(models_of(worker), writer)

@@ -94,6 +94,7 @@ class Engine:
         self._looks: list[edits.Look] = []  # at the latest checksum
         self._has_new_requests = False  # since then
         self._is_in_call = False  # Whether the workers know that the engine goes on stepping.
+        self._is_in_loop = False  # Whether the program has run between two steps of a request.
         self._program_call: object = None  # The program has waited in it since the last comparison.
 
     @property
@@ -239,11 +240,14 @@ class Engine:
                 self._hand_over(Writer.ENGINE, Writer.PROGRAM, is_idle)
             if is_idle:
                 self._program_call = None  # It keeps the program's variables alive.
+                self._is_in_loop = False
 
         def after_abort(failed: bool, *_args: object, **_kwargs: object) -> None:
             """A stop string ends a request after its step."""
             if self._program_call is outermost_call("vllm", "orbitkv") and self._is_in_call:
                 after_step(failed)
+            if not self.scheduler.get_num_unfinished_requests():
+                self._end_loop()
 
         def before_sleep_or_wake_up(*_args: object, **_kwargs: object) -> None:
             owner = Writer.UPDATE if weights.is_updating else self._owner
@@ -276,6 +280,7 @@ class Engine:
         else:
             self._wrap("add_request", note_request)
             self._wrap("abort_requests", after_abort)
+            self._wrap("shutdown", before=self._end_loop)
         if drop:
             self._drop_when_asked(weights, drop)
         self._wrap("step", after_step, before_step)
@@ -323,6 +328,7 @@ class Engine:
             return
         if self._is_asleep():
             return
+        self._is_in_loop = self._program_call is not None
         self._program_call, self._is_in_call = call, self._is_server
         self._hand_over(Writer.PROGRAM, Writer.ENGINE, is_idle=False)
         if weights.is_verified:
@@ -339,8 +345,14 @@ class Engine:
 
         if not self._is_asleep():
             timeout = environment_variables["VLLM_EXECUTE_MODEL_TIMEOUT_SECONDS"]()
-            arguments = past, upcoming, is_idle, self._may_share_memory
+            arguments = past, upcoming, is_idle, self._may_share_memory, self._is_in_loop
             self.ask_workers(edits.hand_over, *arguments, timeout=timeout)
+
+    def _end_loop(self, *_args: object, **_kwargs: object) -> None:
+        """The workers' walk of the model would keep its memory."""
+        if self._is_in_loop:
+            self._is_in_loop = False
+            self.ask_workers(edits.forget_walk)
 
     def _is_asleep(self) -> bool:
         return "weights" in self._core.model_executor.sleeping_tags

@@ -59,8 +59,8 @@ ANY = {
     """,
     "vllm.v1.engine.core:EngineCore": """
         abort_requests add_lora add_request collective_rpc is_scheduler_paused model_executor
-        pause_scheduler remove_lora reset_prefix_cache scheduler set_weight_version sleep step
-        step_with_batch_queue vllm_config wake_up
+        pause_scheduler remove_lora reset_prefix_cache scheduler set_weight_version shutdown sleep
+        step step_with_batch_queue vllm_config wake_up
     """,
     "vllm.v1.engine.core:EngineCore.reset_prefix_cache": "reset_connector",
     "vllm.v1.executor.abstract:Executor": "collective_rpc sleeping_tags",

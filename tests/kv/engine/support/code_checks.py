@@ -190,6 +190,9 @@ def check_a_busy_engine_walks_its_model_only_after_an_edit():
     class Layer(torch.nn.Linear):
         pass
 
+    class NeverCompared:
+        __eq__ = __hash__ = None
+
     def constant(number):
         return torch.nn.Parameter(torch.tensor([number]), requires_grad=False)
 
@@ -198,7 +201,7 @@ def check_a_busy_engine_walks_its_model_only_after_an_edit():
     layer.gain, layer.epsilon, layer.table = constant(1.0), 0.5, torch.ones(3)
 
     def parts():
-        edits.note([model], Writer.PROGRAM, is_idle=False)
+        edits.note([model], Writer.PROGRAM, keeps_walk=True)
         return edits.parts([model])
 
     for change in (
@@ -210,6 +213,10 @@ def check_a_busy_engine_walks_its_model_only_after_an_edit():
         lambda: setattr(model[1], "__class__", torch.nn.ReLU),
         lambda: model[1].register_buffer("first", torch.ones(1)),
         lambda: model.append(torch.nn.Identity()),
+        lambda: model._modules.update({"1": model._modules.pop("1")}),
+        lambda: setattr(layer, "__dict__", dict(vars(layer))),
+        lambda: setattr(layer, "option", NeverCompared()),
+        lambda: setattr(layer, "option", NeverCompared()),
         lambda: layer.register_forward_pre_hook(print),
         lambda: torch.nn.modules.module.register_module_forward_hook(print),
     ):
@@ -219,15 +226,23 @@ def check_a_busy_engine_walks_its_model_only_after_an_edit():
         assert parts() is not before
     handle.remove()
 
-    for write in layer.weight.data.neg_, lambda: setattr(layer.weight, "data", -layer.weight.data):
+    for write in (
+        layer.weight.data.neg_,
+        lambda: setattr(layer.weight, "data", -layer.weight.data),
+        lambda: setattr(layer.weight, "data", layer.weight.data[:1]),
+        lambda: torch.utils.swap_tensors(layer.weight, constant(3.0)),
+    ):
         before, signs = parts(), parts().weights.signs()
         write()
         assert parts() is before and before.weights.signs().samples != signs.samples
 
     del before
-    edits.note([model], Writer.ENGINE, is_idle=True)
+    edits.note([model], Writer.ENGINE)
     old, layer.weight = weakref.ref(layer.weight), constant(2.0)
     assert old() is None
+
+    model.append(torch.jit.trace(torch.nn.Linear(2, 2), torch.ones(2)))
+    assert parts() is not parts()
 
 
 def check_ranks():

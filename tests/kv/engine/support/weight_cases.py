@@ -3,6 +3,7 @@
 import itertools
 import json
 import math
+import weakref
 from pathlib import Path
 from unittest import mock
 
@@ -49,6 +50,22 @@ def count_samples(engine, prompt):
         samples.append(look.call_count)
         hits.append(outputs[0].num_cached_tokens)
     return {"samples": samples, "cached": hits[0]}
+
+
+def replace_a_weight_after_a_loop(engine, ending):
+    """Whether the workers kept their walk in the loop, and whether the old weight is freed."""
+    from orbitkv.vllm._internals import edits as internals
+
+    name, norm = engine.add(tokens(1, 35), 10), _model(engine).model.norm
+    for _ in range(4):
+        engine.step()
+    has_kept = all(each._kept for each in internals._edits.values())
+    if ending == "abort":
+        engine.abort(name)
+    else:
+        engine.finish()
+    old, norm.weight = weakref.ref(norm.weight), torch.nn.Parameter(norm.weight.clone(), False)
+    return [has_kept, old() is None]
 
 
 def decode_with_an_edit(engine, kind, chat):
