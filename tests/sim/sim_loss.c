@@ -14,11 +14,6 @@ static void check_no_old_value(struct sim *s) {
     }
 }
 
-/* Format 1 has no replace mark, and a power loss in the upgrade may have dropped the values. */
-static bool is_upgraded(const struct sim *s) {
-    return sim_upgrades(s) && s->life == 0;
-}
-
 /* Whether the store may have marked every value, or every one that it had not synced. */
 static bool marks_are_coarse(const struct sim *s) {
     unsigned replaced = 0;
@@ -48,8 +43,8 @@ void sim_check_power_loss(struct sim *s) {
 
     if (!s->keeps) {
         check_no_old_value(s);
-        if (is_upgraded(s)) {
-            return;
+        if (sim_is_format_1(s)) {
+            return; /* it has no replace mark, so a power loss in the upgrade drops the values */
         }
     }
     for (size_t i = 0; i < MODEL_KEYS; i++) {
@@ -76,8 +71,8 @@ void sim_check_flip(struct sim *s, const struct sim_flip *flip) {
 
     if (!s->keeps) {
         check_no_old_value(s);
-        if (is_upgraded(s)) {
-            return;
+        if (sim_is_format_1(s)) {
+            return; /* it has no replace mark, so a power loss in the upgrade drops the values */
         }
     }
     for (size_t i = 0; i < MODEL_KEYS && !sim_failed(s); i++) {

@@ -8,7 +8,7 @@
 #define GUARD_NS (60 * OC_NS_PER_S)
 
 static bool has_stamps(const struct sim *s) {
-    return s->cfg.stamped && !(sim_upgrades(s) && s->life == 0);
+    return s->cfg.stamped && !sim_is_format_1(s);
 }
 
 static struct key_stamps *stamps_of(struct sim *s, const struct model_key *k) {

@@ -125,7 +125,8 @@ void sim_check_power_loss(struct sim *s);
 void sim_check_flip(struct sim *s, const struct sim_flip *flip);
 
 /* sim_upgrade.c */
-bool sim_upgrades(const struct sim *s); /* the run's first life stands for format 1 */
+bool sim_upgrades(const struct sim *s);    /* the run's first life stands for format 1 */
+bool sim_is_format_1(const struct sim *s); /* this life */
 /* After that life: makes the directory one of format 1, and crashes some starts on it. */
 void sim_upgrade(struct sim *s, enum sim_ending end);
 

@@ -340,7 +340,7 @@ static void step(struct sim *s) {
         tick(s);
     } else {
         /* The wall clock is set: forward, or back. */
-        if (sim_below(s, 2) == 0) {
+        if (sim_below(s, 2) == 0 || sim_is_format_1(s)) {
             advance(s, sim_below(s, 5) * OC_NS_PER_S);
         } else {
             uint64_t step_ns = sim_below(s, 5) * OC_NS_PER_S;
@@ -388,8 +388,9 @@ static void config(struct sim *s) {
 }
 
 static void faults(struct sim *s, bool on) {
-    /* By default, a log that ends anywhere else counts as damaged. */
-    struct sim_faults f = {.space_bytes = UINT64_C(1) << 40, .whole_pages = !s->keeps};
+    /* By default, a segment that ends anywhere else counts as damaged. */
+    struct sim_faults f = {
+        .space_bytes = UINT64_C(1) << 40, .whole_pages = !s->keeps, .whole_sectors = !s->keeps};
 
     if (on && sim_below(s, 3) == 0) {
         f.write_eio = (unsigned)sim_below(s, 1500);
@@ -638,7 +639,7 @@ static bool run(uint64_t seed, bool keeps, bool verbose, char *why, size_t why_l
             end = SIM_DEATH;
         }
         end_life(s, end, &flip);
-        if (n == 0 && sim_upgrades(s)) {
+        if (sim_is_format_1(s)) {
             sim_upgrade(s, end);
         }
         up = start(s);

@@ -1,6 +1,6 @@
 /* The upgrade from format 1, with crashes. In these runs the first life writes no stamps or
- * markers, so its files differ from format 1 only in the format numbers and in the last part of
- * CLOCK's slots. */
+ * markers, and has no step back of the clock, which the time of format 1 never followed. So its
+ * files differ from format 1 only in the format numbers and in the last part of CLOCK's slots. */
 #include <stdio.h>
 #include <string.h>
 
@@ -18,6 +18,10 @@
 
 bool sim_upgrades(const struct sim *s) {
     return s->seed % 5 == 0;
+}
+
+bool sim_is_format_1(const struct sim *s) {
+    return sim_upgrades(s) && s->life == 0;
 }
 
 static void overwrite(const struct oc_disk *disk, const char *path, uint64_t at,
