@@ -539,6 +539,8 @@ static void end_life(struct sim *s, enum sim_ending end, struct sim_flip *flip) 
     }
     faults(s, false);
     s->model.wall_ns += sim_below(s, 3) * OC_NS_PER_S;
+    /* If only the start finds a step of D, a value may expire D before its TTL has passed. */
+    s->model.stepped_ns += s->model.stepped_ns - s->model.followed_ns;
 }
 
 static void sim_free(struct sim *s) {

@@ -3,11 +3,12 @@
  *   then, which is all that it takes to make up for a small step.
  * - After a larger one, the time follows the wall clock, and older values expire earlier by as
  *   much.
- * After a crash, a clock that is only a little behind can show again what expired since CLOCK was
- * last written (a minute at most), but never what was removed: expired objects are removed only
- * once the time that condemned them is durable. */
+ * A start continues from the time in CLOCK, which the tick saves every second while values expire.
+ * So only a crash and a clock that is behind by less than two such intervals can show an expired
+ * value again. It never shows one that was removed, because that waits for a durable time. */
 #include "base/minmax.h"
 #include "core/seglog/expiry.h"
+#include "core/seglog/hlc.h"
 #include "store/log/seglog.h"
 
 #define US_PER_S      1000000u
@@ -83,6 +84,20 @@ uint32_t oc_time_expiry_s(struct oc_seglog *log, uint64_t version, uint32_t at_s
     return result_s;
 }
 
+unsigned oc_time_stored_s(struct oc_seglog *log, uint32_t at_s, uint64_t ret[OC_STEPS_MAX + 1]) {
+    unsigned count = 0;
+
+    ret[count++] = at_s;
+    for (unsigned i = 0; i < OC_STEPS_MAX; i++) {
+        uint32_t shift_s = atomic_load(&log->time.shift_s[i]);
+
+        if (shift_s != 0 && shift_s != OC_STEP_EVERY) {
+            ret[count++] = (uint64_t)at_s + shift_s;
+        }
+    }
+    return count;
+}
+
 static bool is_past(struct oc_seglog *log, uint64_t version, uint32_t at_s, uint16_t detail) {
     struct oc_now now = oc_clock_now(log->cfg.clock);
 
@@ -118,8 +133,23 @@ static void show_steps(struct oc_expiry_time *t) {
     }
 }
 
-void oc_time_resume(struct oc_seglog *log, uint64_t time_us, const struct oc_steps *steps) {
+/* A process that died may have seen values expire after the time that it saved. A wall clock that
+ * is provably behind would show those again, so the time skips ahead. It skips no more than the
+ * clock's error, by which a value may expire early. */
+static uint64_t skipped_us(const struct oc_now *now, uint64_t saved_us, uint64_t latest_s) {
+    uint64_t behind_us = oc_excess(saved_us, now->wall_ns / OC_NS_PER_US);
+    uint64_t unknown_s = oc_min(oc_excess(latest_s, saved_us / US_PER_S), OC_HLC_AHEAD_S);
+
+    if (behind_us <= STEP_MAX_US) {
+        return 0; /* the last process may have been making up for that much */
+    }
+    return oc_min(behind_us, unknown_s * US_PER_S);
+}
+
+void oc_time_resume(struct oc_seglog *log, uint64_t saved_us, uint64_t latest_s,
+                    const struct oc_steps *steps) {
     struct oc_now now = oc_clock_now(log->cfg.clock);
+    uint64_t time_us = saved_us + skipped_us(&now, saved_us, latest_s);
 
     (void)time_at_least(&log->time, &now, time_us); /* only to raise it */
     log->time.steps = *steps;

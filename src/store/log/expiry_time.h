@@ -33,13 +33,17 @@ uint32_t oc_time_durable_s(struct oc_seglog *log);
 
 /* When the value with this version and stored expiry expires by the present clock; 0: never. */
 uint32_t oc_time_expiry_s(struct oc_seglog *log, uint64_t version, uint32_t at_s);
+/* The stored expiries that mean `at_s` by the present clock. Returns their number. */
+unsigned oc_time_stored_s(struct oc_seglog *log, uint32_t at_s, uint64_t ret[OC_STEPS_MAX + 1]);
 /* For an `at_s` other than 0. */
 bool oc_time_has_expired(struct oc_seglog *log, uint64_t version, uint32_t at_s, uint16_t detail);
 /* Whether it has expired for every later start too. Only then may it leave the index. */
 bool oc_time_has_expired_durably(struct oc_seglog *log, uint64_t version, uint32_t at_s);
 
-/* clock_mu held: continue with what CLOCK has. */
-void oc_time_resume(struct oc_seglog *log, uint64_t time_us, const struct oc_steps *steps);
+/* clock_mu held: continue with what CLOCK has. The last process ended between the time that it
+ * saved and `latest_s`. */
+void oc_time_resume(struct oc_seglog *log, uint64_t saved_us, uint64_t latest_s,
+                    const struct oc_steps *steps);
 /* Follows a wall clock that has stepped back. By one thread at a time. BLOCKS. */
 void oc_time_correct(struct oc_seglog *log);
 

@@ -29,8 +29,6 @@
 #define PUT_MAGIC  UINT64_C(0x31545550434f) /* "OCPUT1" */
 #define MARK_EVERY (5 * OC_NS_PER_S)
 
-#define FAR_BEHIND_S 4u
-
 #define REPLACED_MAGIC UINT64_C(0x31504552434f) /* "OCREP1" */
 #define EXPIRED_MAGIC  UINT64_C(0x31505845434f) /* "OCEXP1" */
 #define KEYS_MAGIC     UINT64_C(0x3159454b434f) /* "OCKEY1" */
@@ -501,27 +499,17 @@ static void resume_run(struct oc_seglog *log, struct oc_span file) {
         log->cfg.ack_after_sync && (safe || oc_log_pos_compare(log->durable, log->end) >= 0);
 }
 
-/* A process that died may have seen values expire after the time that it saved, until its ceiling.
- * A wall clock that is far behind would show those again, so the time goes on from there. */
-static uint64_t time_at_end_us(struct oc_seglog *log, uint64_t saved_us, uint64_t ceiling) {
-    uint64_t saved_s = saved_us / 1000000;
-
-    if (saved_s <= oc_clock_now(log->cfg.clock).wall_ns / OC_NS_PER_S + FAR_BEHIND_S) {
-        return saved_us;
-    }
-    return saved_us + oc_min(oc_excess(oc_hlc_wall_s(ceiling), saved_s), OC_HLC_AHEAD_S) * 1000000;
-}
-
 static void resume_time(struct oc_seglog *log, struct oc_span file, uint64_t ceiling) {
     struct time_slot t = read_time(file);
     uint64_t through = read_version_slot(file, EXPIRED_MAGIC, EXPIRED_AT).version;
+    uint64_t latest_s = oc_hlc_wall_s(ceiling);
     struct steps_slot s;
 
     read_newest(file, STEPS_MAGIC, STEPS_AT, &s, sizeof s);
     if (is_current(file, s.sequence, t.sequence) && s.steps.count <= OC_STEPS_MAX &&
         (s.sequence >= t.sequence || last_step(&s.steps) == through)) {
         /* The time and the steps must be of the same write, or a step would count twice. */
-        oc_time_resume(log, time_at_end_us(log, s.time_us, ceiling), &s.steps);
+        oc_time_resume(log, s.time_us, latest_s, &s.steps);
         return;
     }
     struct oc_steps steps = {0};
@@ -529,7 +517,7 @@ static void resume_time(struct oc_seglog *log, struct oc_span file, uint64_t cei
     if (through != 0) {
         oc_steps_add(&steps, through, OC_STEP_EVERY);
     }
-    oc_time_resume(log, time_at_end_us(log, t.wall_us, ceiling), &steps);
+    oc_time_resume(log, t.wall_us, latest_s, &steps);
 }
 
 /* The last process's marks stay while anything is unsynced. */

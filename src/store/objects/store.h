@@ -105,19 +105,19 @@ struct oc_objects {
     uint64_t aging_since_ns;
     uint64_t checkpoint_at_bytes; /* appended_bytes when the last one began */
     uint64_t checkpoint_by_ns;    /* the latest time for one that is due; 0: none is */
+    uint64_t save_time_ns;        /* not before then */
     struct oc_index_cursor *dump;
     pthread_mutex_t sweep_mu; /* held across I/O, by the tick and by reclaim */
     /* -- under sweep_mu -- */
     unsigned sweep_shard;
     uint64_t floor_swept; /* the floor that the sweep goes by */
     unsigned floor_left;  /* shards that may still have entries below it */
-    bool expiry_waits;    /* for a later time in CLOCK */
-    uint64_t persist_time_ns;
     struct oc_index_cursor *sweep;
     uint32_t round_began_s; /* the durable time when this round over the shards began */
     /* -- no lock -- */
     uint32_t loaded_s;                          /* when the load began */
     _Atomic uint64_t expired_before_load;       /* stands for the slots of all seconds up to then */
+    _Atomic bool expiry_waits;                  /* for a later time in CLOCK */
     _Atomic uint32_t swept_s;                   /* that of the last complete round */
     _Atomic uint64_t expiring[OC_EXPIRY_SLOTS]; /* live disk bytes by their second of expiry */
 };
@@ -294,6 +294,8 @@ void oc_upload_limit_give(struct oc_upload *u);
 
 /* sweep.c: expired entries, and those below the floor */
 void oc_sweep_tick(struct oc_objects *s); /* BLOCKS */
+/* Keeps the time in CLOCK recent while values expire (I23). By the tick. BLOCKS. */
+void oc_sweep_save_time(struct oc_objects *s);
 /* An upper limit of the live bytes that have expired, or will within this second. No lock. */
 uint64_t oc_sweep_due_bytes(struct oc_objects *s);
 /* One more slice, for reclaim. False: there is nothing to do before the next second. BLOCKS. */

@@ -3,9 +3,12 @@
 #include "base/minmax.h"
 #include "store/objects/store.h"
 
-#define PERSIST_TIME_EVERY (10 * OC_NS_PER_S)
-#define SWEEP_SLICE        OC_RECLAIM_DROPS_MAX /* entries under one lock */
-#define SWEEP_PER_TICK     65536u               /* entries looked at by one tick */
+#define SWEEP_SLICE    OC_RECLAIM_DROPS_MAX /* entries under one lock */
+#define SWEEP_PER_TICK 65536u               /* entries looked at by one tick */
+
+/* After a save of the time, the pause is a multiple of its duration, up to a limit. */
+#define SAVE_PAUSE_FACTOR 9u
+#define SAVE_PAUSE_MAX_NS (10 * OC_NS_PER_S)
 
 struct shard_sweep {
     struct oc_shard *shard;
@@ -124,7 +127,9 @@ static void sweep_expired(struct oc_objects *s) {
         w.passed =
             oc_drops_run(s, &w.drops, NULL) < dropping || w.passed; /* it is met in another round */
         oc_n_add(&s->expired, w.removed);
-        s->expiry_waits = s->expiry_waits || w.waiting;
+        if (w.waiting) {
+            atomic_store(&s->expiry_waits, true);
+        }
         floor_swept(s, &w, s->sweep->done);
         if (s->sweep->done) {
             next_shard(s);
@@ -135,16 +140,46 @@ static void sweep_expired(struct oc_objects *s) {
 }
 
 void oc_sweep_tick(struct oc_objects *s) {
-    uint64_t now_ns = oc_clock_now(s->cfg.clock).mono_ns;
-
     pthread_mutex_lock(&s->sweep_mu);
     sweep_expired(s);
-    if (s->expiry_waits && now_ns >= s->persist_time_ns) {
-        s->persist_time_ns = now_ns + PERSIST_TIME_EVERY;
-        s->expiry_waits = false;
-        (void)oc_vclock_persist(&s->log); /* the next time, then */
-    }
     pthread_mutex_unlock(&s->sweep_mu);
+}
+
+/* Later seconds share the slots, so it may also be true for those. */
+static bool expires_at(struct oc_objects *s, uint32_t at_s) {
+    uint64_t stored_s[OC_STEPS_MAX + 1];
+    unsigned count = oc_time_stored_s(&s->log, at_s, stored_s);
+
+    for (unsigned i = 0; i < count; i++) {
+        if (oc_n_get(oc_expiry_slot(s, stored_s[i])) != 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* It begins a second before a value expires, so that a crash at that instant finds a recent time.
+ */
+void oc_sweep_save_time(struct oc_objects *s) {
+    uint64_t began_ns = oc_clock_now(s->cfg.clock).mono_ns, pause_ns = SAVE_PAUSE_MAX_NS;
+    uint32_t now_s = oc_objects_time_s(s);
+
+    if (began_ns < s->save_time_ns) {
+        return;
+    }
+    bool waits = atomic_exchange(&s->expiry_waits, false);
+
+    if (oc_time_durable_s(&s->log) >= now_s ||
+        !(waits || expires_at(s, now_s) || expires_at(s, now_s + 1))) {
+        return;
+    }
+    int rc = oc_vclock_persist(&s->log);
+    uint64_t ended_ns = oc_clock_now(s->cfg.clock).mono_ns;
+
+    if (rc == 0) {
+        pause_ns = oc_min((ended_ns - began_ns) * SAVE_PAUSE_FACTOR, SAVE_PAUSE_MAX_NS);
+    }
+    s->save_time_ns = ended_ns + pause_ns;
 }
 
 /* Later seconds share the slots, which can only make the sum too large. */

@@ -90,6 +90,7 @@ static void tick_urgent(struct oc_objects *s) {
         (void)oc_seglog_throttle(&s->log); /* likewise */
     }
     oc_replaced_tick(&s->log);
+    oc_sweep_save_time(s);
 }
 
 void oc_objects_prepare(struct oc_objects *s) {

@@ -188,7 +188,7 @@ static void test_refills_revive_no_expired_value_under_a_clock_that_is_behind(vo
         put_many(&r, i == 0 ? "a" : "b", 100, 0);
     }
     assert_int_equal(rig_stats(&r).mark_updates, 1);
-    r.wall_ns -= 8 * OC_NS_PER_S;
+    r.wall_ns -= 4 * OC_NS_PER_S; /* to the time in CLOCK, so the start cannot tell */
     lose_writes(&r, synced, true);
     rig_expect_missing(&r, "a0");
     rig_expect_missing(&r, "b0");
@@ -568,6 +568,59 @@ static void test_a_crash_and_a_clock_far_behind_revive_no_expired_value(void **s
     rig_done(&r);
 }
 
+/* The crash comes before the tick has seen the value expire, and after an earlier step or none. */
+static void test_a_crash_and_a_clock_a_little_behind_revive_no_expired_value(void **state) {
+    static const uint32_t behind_s[] = {0, 3, 5, 10, 25, 40};
+    struct rig r;
+
+    (void)state;
+    for (size_t i = 0; i < 4 * OC_ARRAY_LEN(behind_s); i++) {
+        uint32_t error_s = behind_s[i / 4];
+
+        init(&r);
+        r.wall_ns -= r.wall_ns % OC_NS_PER_S;
+        rig_open(&r);
+        uint32_t now_s = oc_objects_time_s(r.s);
+
+        assert_int_equal(rig_put_ttl(&r, "short", 1, 10, now_s + 25), 0);
+        assert_int_equal(rig_put_ttl(&r, "long", 2, 10, now_s + 1025), 0);
+        if (i % 2 == 1) {
+            r.wall_ns -= 7 * OC_NS_PER_S;
+        }
+        for (int ticks = 0; ticks < 250; ticks++) {
+            oc_objects_tick(r.s);
+            rig_pass_ms(&r, 100);
+        }
+        rig_expect_missing(&r, "short");
+        rig_close(&r, false);
+        r.wall_ns -= error_s * OC_NS_PER_S;
+        boot = i % 4 < 2 ? 1 : 2;
+        rig_open(&r);
+        rig_expect_missing(&r, "short");
+        assert_in_range(expiry_s(&r, "long") - oc_objects_time_s(r.s), 1000 - error_s, 1000);
+        rig_done(&r);
+    }
+}
+
+static void test_the_time_is_saved_only_while_values_expire(void **state) {
+    struct rig r;
+
+    (void)state;
+    init(&r);
+    rig_open(&r);
+    uint32_t now_s = oc_objects_time_s(r.s);
+
+    assert_int_equal(rig_put_ttl(&r, "a", 1, 10, now_s + 10), 0);
+    uint64_t writes = r.s->log.clock_sequence;
+
+    for (int ticks = 0; ticks < 200; ticks++) {
+        oc_objects_tick(r.s);
+        rig_pass_ms(&r, 100);
+    }
+    assert_int_equal(r.s->log.clock_sequence - writes, 2); /* at 9 and at 10 s */
+    rig_done(&r);
+}
+
 static void test_a_small_step_back_is_made_up_for_within_a_minute(void **state) {
     struct rig r;
 
@@ -629,6 +682,8 @@ int main(void) {
         cmocka_unit_test(test_many_steps_back_keep_the_time_that_values_have_left),
         cmocka_unit_test(test_a_corrected_clock_revives_nothing_and_is_followed),
         cmocka_unit_test(test_a_crash_and_a_clock_far_behind_revive_no_expired_value),
+        cmocka_unit_test(test_a_crash_and_a_clock_a_little_behind_revive_no_expired_value),
+        cmocka_unit_test(test_the_time_is_saved_only_while_values_expire),
         cmocka_unit_test(test_a_small_step_back_is_made_up_for_within_a_minute),
         cmocka_unit_test(test_departed_keys_are_exact_until_the_table_is_full),
     };
