@@ -303,6 +303,26 @@ def test_the_largest_upload_of_unknown_length_is_refused(new_node, size):
         assert largest.recv(4096).startswith(b"HTTP/1.1 429 ")
 
 
+def test_many_refused_uploads_evict_an_eighth_and_48_mib_at_most(new_node):
+    n = new_node("-memory", "0", "-max-disk-usage", "512MiB")
+    chunk = b"100000\r\n" + bytes(MIB) + b"\r\n"
+    with n.client() as c, contextlib.ExitStack() as stack:
+        for i in range(520):
+            c.put(f"old/{i}", bytes(MIB))
+        before = len(c.list_all())
+        uploads = [stack.enter_context(begin_chunks(n, b"up%d" % i)) for i in range(12)]
+
+        def refused(s):
+            with contextlib.suppress(ConnectionError):
+                for _ in range(200):
+                    s.sendall(chunk)
+            return s.recv(4096).startswith(b"HTTP/1.1 429 ")
+
+        with concurrent.futures.ThreadPoolExecutor(len(uploads)) as pool:
+            assert all(pool.map(refused, uploads))
+        assert before - len(c.list_all()) <= 64 + 48 + 32, "and what eviction frees ahead of need"
+
+
 def test_a_huge_chunk_is_refused_at_its_header(new_node):
     with begin_chunks(new_node(), b"huge") as s:
         s.sendall(b"%x\r\n" % (100 << 40))

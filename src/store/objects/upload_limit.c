@@ -1,6 +1,7 @@
 /* Uploads of unknown length may use the free space, and evict a part of the cache. Without that
  * limit, one stream that turns out too large would evict every value before it fails. Small ones
- * mostly end well, so they may evict more together. At a limit, the largest upload is refused.
+ * may evict a fixed amount more, so that even a small cache takes a dozen side by side. At a limit,
+ * the largest upload is refused.
  *
  * Their own evictions must not count as free space, neither for them nor for a retry. So the limit
  * goes by the space that the values would take without those evictions. */
@@ -12,6 +13,8 @@
 #define LARGE_EVICT_PART 8u
 #define ALL_EVICT_PART   2u
 #define RETRY_NS         (60 * OC_NS_PER_S) /* so long after a refusal, its evictions still count */
+
+#define SMALL_EXTRA_BYTES (UINT64_C(48) << 20)
 
 /* All of these with the mutex. */
 static uint64_t free_space(struct oc_objects *s, struct oc_upload_limit *l, uint64_t now_ns) {
@@ -85,7 +88,8 @@ int oc_upload_limit_take(struct oc_upload *u, uint64_t bytes) {
         return 0;
     }
     pthread_mutex_lock(&l->mu);
-    uint64_t room = free_space(s, l, now_ns), all = room + cap / ALL_EVICT_PART;
+    uint64_t room = free_space(s, l, now_ns);
+    uint64_t all = room + oc_min(cap / LARGE_EVICT_PART + SMALL_EXTRA_BYTES, cap / ALL_EVICT_PART);
 
     if (u->standing == OC_UPLOAD_SMALL && u->unplanned + bytes > cap / SMALL_PART) {
         u->standing = OC_UPLOAD_LARGE;
