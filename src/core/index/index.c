@@ -301,7 +301,7 @@ static int insert(struct oc_index *ix, struct oc_span key, const struct oc_entry
             oc_slabs_free(&ix->slabs, item);
             return rc;
         }
-        oc_tree_compact(ix);
+        (void)oc_tree_compact(ix); /* later changes continue it */
     }
     oc_stats_add(&ix->stats, key.len, e);
     return rc;
@@ -406,9 +406,26 @@ bool oc_index_update(struct oc_index *ix, struct oc_span key, uint64_t version,
     return true;
 }
 
+void oc_tree_remove(struct oc_index *ix, struct oc_path *path, uint64_t slots) {
+    struct oc_leaf *l = oc_leaf_at(ix, path->leaf);
+
+    while (slots != 0) {
+        unsigned slot =
+            63u - (unsigned)__builtin_clzll(slots); /* the lower ones keep their place */
+        const struct oc_item *it = oc_item_at(ix, l->items[slot]);
+        struct oc_entry was;
+
+        oc_item_load(it, &was);
+        stats_drop(&ix->stats, it->key_len, &was);
+        oc_slabs_free(&ix->slabs, l->items[slot]);
+        oc_leaf_remove(l, slot);
+        slots &= ~(UINT64_C(1) << slot);
+    }
+    oc_tree_shrink(ix, path);
+}
+
 bool oc_index_remove(struct oc_index *ix, struct oc_span key, uint64_t version) {
     struct oc_path path;
-    struct oc_entry was;
 
     OC_MAGIC_CHECK(ix, OC_INDEX_MAGIC);
     if (ix->root == OC_SLAB_NONE) {
@@ -420,12 +437,8 @@ bool oc_index_remove(struct oc_index *ix, struct oc_span key, uint64_t version) 
     if (slot == OC_LEAF_SLOTS || oc_item_at(ix, l->items[slot])->version != version) {
         return false;
     }
-    oc_item_load(oc_item_at(ix, l->items[slot]), &was);
-    stats_drop(&ix->stats, key.len, &was);
-    oc_slabs_free(&ix->slabs, l->items[slot]);
-    oc_leaf_remove(l, slot);
-    oc_tree_shrink(ix, &path);
-    oc_tree_compact(ix);
+    oc_tree_remove(ix, &path, UINT64_C(1) << slot);
+    (void)oc_tree_compact(ix); /* later changes continue it */
     return true;
 }
 

@@ -99,6 +99,9 @@ void oc_index_walk(const struct oc_index *ix, struct oc_span from, bool exclusiv
 struct oc_index_cursor {
     bool started;
     bool done; /* the last slice reached the end; set by oc_index_sweep */
+    /* Set it if nearly every entry will go, and call oc_index_compact afterwards. Otherwise
+     * removals move the remaining entries together. */
+    bool defers_compaction;
     uint16_t key_len;
     uint8_t key[OC_INDEX_KEY_MAX];
 };
@@ -116,6 +119,9 @@ void oc_index_cursor_seek(struct oc_index_cursor *c, struct oc_span from);
 size_t oc_index_sweep(struct oc_index *ix, struct oc_index_cursor *c, size_t budget,
                       int (*each)(void *arg, struct oc_span key, const struct oc_entry *e),
                       void *arg);
+
+/* Moves as many entries out of sparse memory as `budget` removals would. False: none is left. */
+bool oc_index_compact(struct oc_index *ix, size_t budget);
 
 /* Bulk load: keys in strictly ascending order into an empty index, several times faster than apply
  * and with full nodes. Falls back to apply for a key out of order. */

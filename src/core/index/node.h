@@ -207,8 +207,10 @@ void oc_tree_shrink(struct oc_index *ix, struct oc_path *path);
 /* Leaves i and i + 1 of the parent become one (at the left one's handle) if they have at most
  * `max_keys` together; true when they did. */
 bool oc_leaves_merge(struct oc_index *ix, struct oc_inner *parent, unsigned i, unsigned max_keys);
-/* A few steps of compaction where classes became sparse. */
-void oc_tree_compact(struct oc_index *ix);
+/* A few steps of compaction where classes became sparse. False: nothing was moved. */
+bool oc_tree_compact(struct oc_index *ix);
+/* Removes the items of the path's leaf whose slots are set in `slots`. It does not compact. */
+void oc_tree_remove(struct oc_index *ix, struct oc_path *path, uint64_t slots);
 
 #define OC_LEAF_MERGE  52u /* two leaves become one at so many keys together */
 #define OC_INNER_MERGE 56u /* two inner nodes become one at so many separators */

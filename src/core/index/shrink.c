@@ -193,8 +193,9 @@ static bool repoint(struct oc_index *ix, enum oc_slab_kind kind, uint32_t from, 
     }
 }
 
-void oc_tree_compact(struct oc_index *ix) {
+bool oc_tree_compact(struct oc_index *ix) {
     struct oc_slabs *s = &ix->slabs;
+    bool moved = false;
 
     for (unsigned kind = 0; kind < OC_SLAB_KINDS; kind++) {
         for (unsigned step = 0; step < COMPACT_STEPS; step++) {
@@ -208,6 +209,18 @@ void oc_tree_compact(struct oc_index *ix) {
             memcpy(oc_slabs_at(s, to), oc_slabs_at(s, from), oc_slabs_object_bytes(s, from));
             OC_CHECK(repoint(ix, kind, from, to));
             oc_slabs_free(s, from);
+            moved = true;
         }
     }
+    return moved;
+}
+
+bool oc_index_compact(struct oc_index *ix, size_t budget) {
+    OC_MAGIC_CHECK(ix, OC_INDEX_MAGIC);
+    for (size_t i = 0; i < budget; i++) {
+        if (!oc_tree_compact(ix) && !(oc_slabs_find_sparse(&ix->slabs) && oc_tree_compact(ix))) {
+            return false;
+        }
+    }
+    return true;
 }

@@ -592,6 +592,16 @@ static bool victim_pick(struct oc_slabs *s, struct oc_slab_class *c) {
     return false;
 }
 
+bool oc_slabs_find_sparse(struct oc_slabs *s) {
+    for (uint32_t id = 0; id < OC_SLAB_CLASSES; id++) {
+        if (s->groups[id / OC_SLAB_GROUP] != NULL && class_sparse(class_at(s, id))) {
+            s->sparse[kind_of(id)] = id;
+            return true;
+        }
+    }
+    return false;
+}
+
 uint32_t oc_slabs_victim(struct oc_slabs *s, enum oc_slab_kind kind) {
     uint32_t class_id = s->sparse[kind];
     struct oc_slab_class *c;

@@ -116,6 +116,8 @@ void oc_slabs_free(struct oc_slabs *s, uint32_t handle);
  * do now. The caller allocates another (oc_slabs_realloc), copies, repoints its owner, frees this
  * one. */
 uint32_t oc_slabs_victim(struct oc_slabs *s, enum oc_slab_kind kind);
+/* Only the class that became sparse last gets victims. This looks for others; false: none. */
+bool oc_slabs_find_sparse(struct oc_slabs *s);
 /* A slot for a victim's copy: from the blocks that the class has, so it cannot fail. */
 uint32_t oc_slabs_realloc(struct oc_slabs *s, uint32_t handle);
 /* Bytes of the object's size class. */

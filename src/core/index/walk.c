@@ -47,48 +47,53 @@ static void prefetch_next_leaf(const struct oc_index *ix, const struct oc_path *
     }
 }
 
-/* Returns what `each` returned to stop, or 0 at the end. */
-static int walk(const struct oc_index *ix, struct oc_span from, bool exclusive,
-                int (*each)(void *arg, struct oc_span key, const struct oc_entry *e), void *arg) {
-    struct oc_path path;
-    struct oc_place place;
-    unsigned slot;
+/* Down to the first key >= `from`, or > `from`. Returns its slot, which may be the leaf's end. */
+static unsigned seek(const struct oc_index *ix, struct oc_span from, bool exclusive,
+                     struct oc_path *ret) {
+    oc_descend(ix, from, ret);
+    struct oc_place place = oc_leaf_place(ix, oc_leaf_at(ix, ret->leaf), from);
 
-    oc_descend(ix, from, &path);
-    place = oc_leaf_place(ix, oc_leaf_at(ix, path.leaf), from);
-    slot = place.slot + (place.equal && exclusive);
-    do {
-        const struct oc_leaf *l = oc_leaf_at(ix, path.leaf);
+    return place.slot + (place.equal && exclusive);
+}
 
-        for (unsigned i = slot; i < l->n && i < slot + WALK_AHEAD; i++) {
-            oc_prefetch_item(ix, l->items[i]);
+/* From `slot` to the end of the path's leaf. False if `each` has stopped the walk. */
+static bool walk_leaf(const struct oc_index *ix, const struct oc_path *path, unsigned slot,
+                      int (*each)(void *arg, struct oc_span key, const struct oc_entry *e),
+                      void *arg) {
+    const struct oc_leaf *l = oc_leaf_at(ix, path->leaf);
+
+    for (unsigned i = slot; i < l->n && i < slot + WALK_AHEAD; i++) {
+        oc_prefetch_item(ix, l->items[i]);
+    }
+    prefetch_next_leaf(ix, path);
+    for (; slot < l->n; slot++) {
+        const struct oc_item *it = oc_item_at(ix, l->items[slot]);
+        struct oc_entry e;
+
+        if (slot + WALK_AHEAD < l->n) {
+            oc_prefetch_item(ix, l->items[slot + WALK_AHEAD]);
         }
-        prefetch_next_leaf(ix, &path);
-        for (; slot < l->n; slot++) {
-            const struct oc_item *it = oc_item_at(ix, l->items[slot]);
-            struct oc_entry e;
-            int rc;
-
-            if (slot + WALK_AHEAD < l->n) {
-                oc_prefetch_item(ix, l->items[slot + WALK_AHEAD]);
-            }
-            oc_item_load(it, &e);
-            rc = each(arg, oc_span(it->key, it->key_len), &e);
-            if (rc != 0) {
-                return rc;
-            }
+        oc_item_load(it, &e);
+        if (each(arg, oc_span(it->key, it->key_len), &e) != 0) {
+            return false;
         }
-        slot = 0;
-    } while (next_leaf(ix, &path));
-    return 0;
+    }
+    return true;
 }
 
 void oc_index_walk(const struct oc_index *ix, struct oc_span from, bool exclusive,
                    int (*each)(void *arg, struct oc_span key, const struct oc_entry *e),
                    void *arg) {
+    struct oc_path path;
+
     OC_MAGIC_CHECK(ix, OC_INDEX_MAGIC);
-    if (ix->root != OC_SLAB_NONE) {
-        (void)walk(ix, from, exclusive, each, arg); /* the caller knows why it stopped */
+    if (ix->root == OC_SLAB_NONE) {
+        return;
+    }
+    unsigned slot = seek(ix, from, exclusive, &path);
+
+    while (walk_leaf(ix, &path, slot, each, arg) && next_leaf(ix, &path)) {
+        slot = 0;
     }
 }
 
@@ -97,61 +102,84 @@ void oc_index_walk(const struct oc_index *ix, struct oc_span from, bool exclusiv
 void oc_index_cursor_reset(struct oc_index_cursor *c) {
     c->started = false;
     c->done = false;
+    c->defers_compaction = false;
     c->key_len = 0;
 }
 
-void oc_index_cursor_seek(struct oc_index_cursor *c, struct oc_span from) {
-    OC_CHECK(from.len <= OC_INDEX_KEY_MAX);
-    oc_index_cursor_reset(c);
-    c->key_len = (uint16_t)from.len;
-    if (from.len > 0) {
-        memcpy(c->key, from.p, from.len);
+static void set_key(struct oc_index_cursor *c, struct oc_span key) {
+    OC_CHECK(key.len <= OC_INDEX_KEY_MAX);
+    c->key_len = (uint16_t)key.len;
+    if (key.len > 0) {
+        memcpy(c->key, key.p, key.len);
     }
+}
+
+void oc_index_cursor_seek(struct oc_index_cursor *c, struct oc_span from) {
+    oc_index_cursor_reset(c);
+    set_key(c, from);
 }
 
 struct sweep {
     int (*each)(void *arg, struct oc_span key, const struct oc_entry *e);
     void *arg;
-    struct oc_index_cursor *cursor;
     size_t budget;
     size_t visited;
-    int verdict;      /* of the last entry */
-    uint64_t version; /* of the last entry */
+    bool ended;          /* by the budget or a verdict */
+    struct oc_span last; /* the key of the last entry */
+    unsigned slot;       /* of the next entry */
+    uint64_t removed;    /* a bit for each slot of this leaf that goes */
 };
+static_assert(OC_LEAF_SLOTS <= 64, "sweep.removed");
 
 static int sweep_each(void *arg, struct oc_span key, const struct oc_entry *e) {
     struct sweep *s = arg;
+    int verdict = s->each(s->arg, key, e);
 
-    s->verdict = s->each(s->arg, key, e);
-    s->version = e->version;
+    if (verdict == OC_SWEEP_REMOVE) {
+        s->removed |= UINT64_C(1) << s->slot;
+    }
+    s->slot++;
     s->visited++;
-    if (s->verdict == OC_SWEEP_NEXT && s->visited < s->budget) {
-        return 0;
+    s->last = key;
+    s->ended = verdict == OC_SWEEP_STOP || s->visited == s->budget;
+    return s->ended;
+}
+
+/* Up to the end of the first leaf that loses entries, because that changes the tree. */
+static void sweep_leaves(struct oc_index *ix, struct oc_index_cursor *c, struct sweep *s) {
+    struct oc_path path;
+
+    s->slot = seek(ix, oc_span(c->key, c->key_len), c->started, &path);
+    s->removed = 0;
+    while (walk_leaf(ix, &path, s->slot, sweep_each, s) && s->removed == 0) {
+        if (!next_leaf(ix, &path)) {
+            c->done = true;
+            return;
+        }
+        s->slot = 0;
     }
-    /* The walk pauses here: the cursor takes the key. */
-    s->cursor->started = true;
-    s->cursor->key_len = (uint16_t)key.len;
-    if (key.len > 0) {
-        memcpy(s->cursor->key, key.p, key.len);
+    set_key(c, s->last);
+    c->started = true;
+    if (s->removed == 0) {
+        return;
     }
-    return 1;
+    oc_tree_remove(ix, &path, s->removed);
+    for (int i = __builtin_popcountll(s->removed); i > 0 && !c->defers_compaction; i--) {
+        (void)oc_tree_compact(ix); /* as often as single removals would */
+    }
 }
 
 size_t oc_index_sweep(struct oc_index *ix, struct oc_index_cursor *c, size_t budget,
                       int (*each)(void *arg, struct oc_span key, const struct oc_entry *e),
                       void *arg) {
-    struct sweep s = {.each = each, .arg = arg, .cursor = c, .budget = budget};
+    struct sweep s = {.each = each, .arg = arg, .budget = budget, .ended = budget == 0};
 
     OC_MAGIC_CHECK(ix, OC_INDEX_MAGIC);
-    while (!c->done && s.visited < budget) {
-        struct oc_span from = oc_span(c->key, c->key_len);
-
-        if (ix->root == OC_SLAB_NONE || walk(ix, from, c->started, sweep_each, &s) == 0) {
+    while (!c->done && !s.ended) {
+        if (ix->root == OC_SLAB_NONE) {
             c->done = true;
-        } else if (s.verdict == OC_SWEEP_REMOVE) {
-            OC_CHECK(oc_index_remove(ix, oc_span(c->key, c->key_len), s.version));
-        } else if (s.verdict == OC_SWEEP_STOP) {
-            break;
+        } else {
+            sweep_leaves(ix, c, &s);
         }
     }
     return s.visited;

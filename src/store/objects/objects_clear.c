@@ -7,7 +7,13 @@
 
 #define SLICE       256u  /* entries looked at under one lock */
 #define SLICES      64u   /* in one call */
+#define GROUP       4u    /* shards; a power of two, like their number */
 #define PAYING_KEYS 4096u /* deleting fewer takes less than the two syncs of a cut-off */
+
+struct shard_clearing {
+    bool done; /* swept, and then compacted */
+    struct oc_index_cursor cursor;
+};
 
 struct oc_clearing {
     struct oc_objects *s;
@@ -17,8 +23,9 @@ struct oc_clearing {
     uint64_t removed;
     size_t file_count;
     struct oc_doomed files[SLICE];
-    /* The shards take turns, so that a reader gets the lock between two slices of its shard. */
-    struct oc_index_cursor cursors[];
+    size_t hash_count;
+    uint64_t hashes[SLICE];
+    struct shard_clearing shards[];
 };
 
 bool oc_objects_clearing_pays(struct oc_objects *s) {
@@ -26,13 +33,16 @@ bool oc_objects_clearing_pays(struct oc_objects *s) {
 }
 
 int oc_clearing_begin(struct oc_objects *s, struct oc_clearing **ret) {
-    struct oc_clearing *c = calloc(1, sizeof *c + s->shard_count * sizeof c->cursors[0]);
+    struct oc_clearing *c = calloc(1, sizeof *c + s->shard_count * sizeof c->shards[0]);
 
     if (c == NULL) {
         return OC_E_EXHAUSTED;
     }
     c->s = s;
     c->shards_left = s->shard_count;
+    for (unsigned i = 0; i < s->shard_count; i++) {
+        c->shards[i].cursor.defers_compaction = true;
+    }
     c->through = oc_objects_newest_version(s);
     oc_seglog_wait_landed(&s->log, c->through);
     oc_n_raise(&s->log.cut_off, c->through);
@@ -70,31 +80,69 @@ static int clear_entry(void *arg, struct oc_span key, const struct oc_entry *e) 
     return OC_SWEEP_REMOVE;
 }
 
+static int prefetch_bucket(void *arg, struct oc_span key, const struct oc_entry *e) {
+    struct oc_clearing *c = arg;
+    uint64_t hash = oc_hash_key(key);
+
+    (void)e;
+    oc_tier_prefetch(c->s->shards[c->shard].hot, hash);
+    c->hashes[c->hash_count++] = hash;
+    return c->hash_count == SLICE;
+}
+
+/* The memory tier is not in key order, so each removal would wait for two cache misses. */
+static void prefetch_slice(struct oc_clearing *c, const struct oc_shard *shard,
+                           const struct oc_index_cursor *cursor) {
+    if (shard->hot == NULL) {
+        return;
+    }
+    c->hash_count = 0;
+    oc_index_walk(shard->index, oc_span(cursor->key, cursor->key_len), cursor->started,
+                  prefetch_bucket, c);
+    for (size_t i = 0; i < c->hash_count; i++) {
+        oc_tier_prefetch_record(shard->hot, c->hashes[i]);
+    }
+}
+
 static void clear_slice(struct oc_clearing *c) {
     struct oc_shard *shard = &c->s->shards[c->shard];
-    struct oc_index_cursor *cursor = &c->cursors[c->shard];
+    struct shard_clearing *own = &c->shards[c->shard];
 
     c->file_count = 0;
     pthread_mutex_lock(&shard->mu);
-    (void)oc_index_sweep(shard->index, cursor, SLICE, clear_entry, c); /* the cursor tells */
+    if (own->cursor.done) {
+        own->done = !oc_index_compact(shard->index, SLICE);
+    } else {
+        prefetch_slice(c, shard, &own->cursor);
+        (void)oc_index_sweep(shard->index, &own->cursor, SLICE, clear_entry, c); /* see `done` */
+    }
     pthread_mutex_unlock(&shard->mu);
     for (size_t i = 0; i < c->file_count; i++) {
         oc_valfile_doom(&c->s->log, c->files[i].file, c->files[i].bytes);
     }
-    if (cursor->done) {
+    if (own->done) {
         c->shards_left--;
     }
+}
+
+/* The shards of a group take turns, so that a reader gets the lock between two slices of its shard.
+ * The groups go one after the other, because a few shards fit in the CPU's cache. */
+static void next_shard(struct oc_clearing *c) {
+    unsigned count = c->s->shard_count, group = (unsigned)oc_min(count, GROUP);
+    unsigned first = (count - c->shards_left) / group * group;
+
+    c->shard = first + (c->shard + 1) % group;
 }
 
 bool oc_clearing_next(struct oc_clearing *c, uint64_t *removed) {
     struct oc_objects *s = c->s;
 
     c->removed = 0;
-    for (unsigned i = 0; i < SLICES; i++) {
-        if (!c->cursors[c->shard].done) {
+    for (unsigned i = 0; i < SLICES && c->shards_left > 0; i++) {
+        if (!c->shards[c->shard].done) {
             clear_slice(c);
         }
-        c->shard = (c->shard + 1) % s->shard_count;
+        next_shard(c);
     }
     *removed += c->removed;
     if (c->shards_left > 0) {

@@ -292,6 +292,47 @@ static void test_after_deleting_most(void **state) {
     }
 }
 
+static int remove_old(void *arg, struct oc_span key, const struct oc_entry *e) {
+    (void)arg;
+    (void)key;
+    return e->version == 1 ? OC_SWEEP_REMOVE : OC_SWEEP_NEXT;
+}
+
+/* Keys of three size classes. One in 50 has version 2, and those with version 1 are optional. */
+static struct oc_index *index_of_three_sizes(bool with_old) {
+    struct oc_index *ix = oc_index_new();
+    char key[80];
+
+    for (uint64_t i = 0; i < 200000; i++) {
+        struct oc_entry e = {.version = i % 50 == 0 ? 2 : 1};
+
+        key64(key, sizeof key, false, i);
+        if (with_old || e.version == 2) {
+            assert_int_equal(oc_index_apply(ix, oc_span(key, 32 + i % 3 * 16), &e, NULL, NULL), 1);
+        }
+    }
+    return ix;
+}
+
+static void test_a_sweep_that_defers_compaction(void **state) {
+    struct oc_index *ix = index_of_three_sizes(true), *fresh = index_of_three_sizes(false);
+    struct oc_index_cursor *c = calloc(1, sizeof *c);
+    struct oc_index_stats st;
+
+    (void)state;
+    c->defers_compaction = true;
+    assert_int_equal(oc_index_sweep(ix, c, SIZE_MAX, remove_old, NULL), 200000);
+    oc_index_validate(ix);
+    assert_false(oc_index_compact(ix, SIZE_MAX));
+    oc_index_validate(ix);
+    oc_index_stats(ix, &st);
+    assert_int_equal(st.keys, 4000);
+    assert_true(ix->slabs.blocks_used <= 2 * fresh->slabs.blocks_used);
+    free(c);
+    oc_index_free(ix);
+    oc_index_free(fresh);
+}
+
 static uint64_t resident_bytes(void) {
     unsigned long size = 0, resident = 0;
     FILE *f = fopen("/proc/self/statm", "r");
@@ -403,6 +444,7 @@ int main(void) {
         cmocka_unit_test(test_loader_fails_cleanly),
         cmocka_unit_test(test_bytes_a_key),
         cmocka_unit_test(test_after_deleting_most),
+        cmocka_unit_test(test_a_sweep_that_defers_compaction),
         cmocka_unit_test(test_resident_bytes),
         cmocka_unit_test(test_churn_of_sizes),
         cmocka_unit_test(test_small_when_idle),

@@ -159,6 +159,7 @@ static void do_walk(struct run *r) {
 struct sweeping {
     struct run *r;
     size_t i; /* in the model */
+    bool removes_all;
 };
 
 /* Removes what has an odd segment, stops at some offsets; the model follows. */
@@ -168,7 +169,7 @@ static int sweep_each(void *arg, struct oc_span key, const struct oc_entry *e) {
 
     assert_true(s->i < m->n);
     assert_true(oc_span_equal(key, oc_span(m->rows[s->i].key, m->rows[s->i].len)));
-    if (e->segment % 4 == 1) {
+    if (e->segment % 4 == 1 || s->removes_all) {
         model_remove_at(m, s->i);
         return OC_SWEEP_REMOVE;
     }
@@ -179,7 +180,7 @@ static int sweep_each(void *arg, struct oc_span key, const struct oc_entry *e) {
 /* One slice of a sweep that goes on while other operations change the index. */
 static void do_sweep(struct run *r) {
     struct oc_index_cursor *c = r->cursor;
-    struct sweeping s = {.r = r};
+    struct sweeping s = {.r = r, .removes_all = oc_rng_below(&r->rng, 8) == 0};
     size_t budget = oc_rng_below(&r->rng, 60);
     size_t visited;
     bool equal = false;
