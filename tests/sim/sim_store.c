@@ -347,6 +347,8 @@ static void step(struct sim *s) {
 
             s->model.wall_ns -= step_ns;
             s->model.stepped_ns += step_ns;
+            sim_tell(s, "the clock steps back by %llu s",
+                     (unsigned long long)(step_ns / OC_NS_PER_S));
         }
     }
 }

@@ -499,6 +499,23 @@ static void resume_run(struct oc_seglog *log, struct oc_span file) {
         log->cfg.ack_after_sync && (safe || oc_log_pos_compare(log->durable, log->end) >= 0);
 }
 
+/* Whether the write `newest` was the first with a step, and was torn before its steps. Its time is
+ * still the one before that step, so the steps of the write before it apply: those of `s`, or none.
+ */
+static bool is_torn_step(struct oc_span file, uint64_t newest, const struct steps_slot *s) {
+    uint64_t at = oc_min(oc_clock_slot_offset(newest - 1), file.len);
+    struct oc_span slot = oc_span(file.p + at, oc_min(file.len - at, OC_CLOCK_STRIDE));
+    struct version_slot before = read_version_slot(slot, EXPIRED_MAGIC, EXPIRED_AT);
+
+    if (before.sequence + 1 != newest || !is_current(file, before.sequence, newest)) {
+        return false;
+    }
+    if (s->sequence == 0) {
+        return before.version == 0;
+    }
+    return s->sequence == before.sequence && s->steps.count <= OC_STEPS_MAX;
+}
+
 static void resume_time(struct oc_seglog *log, struct oc_span file, uint64_t ceiling) {
     struct time_slot t = read_time(file);
     uint64_t through = read_version_slot(file, EXPIRED_MAGIC, EXPIRED_AT).version;
@@ -514,7 +531,9 @@ static void resume_time(struct oc_seglog *log, struct oc_span file, uint64_t cei
     }
     struct oc_steps steps = {0};
 
-    if (through != 0) {
+    if (is_torn_step(file, t.sequence, &s)) {
+        steps = s.steps;
+    } else if (through != 0) {
         oc_steps_add(&steps, through, OC_STEP_EVERY);
     }
     oc_time_resume(log, t.wall_us, latest_s, &steps);

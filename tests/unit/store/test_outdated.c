@@ -602,6 +602,45 @@ static void test_a_crash_and_a_clock_a_little_behind_revive_no_expired_value(voi
     }
 }
 
+static bool syncs_fail;
+
+static int failing_sync(struct oc_file *f, struct oc_error *err) {
+    return syncs_fail ? OC_E_UNAVAILABLE : synced_rig->disk->sync(f, err);
+}
+
+static void test_a_torn_record_of_a_step_costs_no_more_than_the_step(void **state) {
+    char path[512];
+    struct rig r;
+
+    (void)state;
+    for (int earlier_steps = 0; earlier_steps < 2; earlier_steps++) {
+        init(&r);
+        r.wall_ns -= r.wall_ns % OC_NS_PER_S;
+        synced_rig = &r;
+        r.sync = failing_sync;
+        rig_open(&r);
+        assert_int_equal(rig_put_ttl(&r, "old", 1, 10, oc_objects_time_s(r.s) + 1000), 0);
+        if (earlier_steps > 0) {
+            r.wall_ns -= 100 * OC_NS_PER_S;
+            oc_objects_tick(r.s);
+        }
+        assert_int_equal(rig_put_ttl(&r, "new", 2, 10, oc_objects_time_s(r.s) + 1000), 0);
+        r.wall_ns -= 5 * OC_NS_PER_S;
+        syncs_fail = true; /* so only one slot is written */
+        oc_time_correct(&r.s->log);
+        uint64_t slot = oc_clock_slot_offset(r.s->log.clock_sequence + 1);
+
+        rig_close(&r, false);
+        syncs_fail = false;
+        rig_path(&r, "CLOCK", path);
+        rig_flip(path, slot + 512, 1); /* its second sector has the steps */
+        rig_open(&r);
+        assert_in_range(expiry_s(&r, "old") - oc_objects_time_s(r.s), 995, 1000);
+        assert_in_range(expiry_s(&r, "new") - oc_objects_time_s(r.s), 995, 1000);
+        rig_done(&r);
+    }
+}
+
 static void test_the_time_is_saved_only_while_values_expire(void **state) {
     struct rig r;
 
@@ -683,6 +722,7 @@ int main(void) {
         cmocka_unit_test(test_a_corrected_clock_revives_nothing_and_is_followed),
         cmocka_unit_test(test_a_crash_and_a_clock_far_behind_revive_no_expired_value),
         cmocka_unit_test(test_a_crash_and_a_clock_a_little_behind_revive_no_expired_value),
+        cmocka_unit_test(test_a_torn_record_of_a_step_costs_no_more_than_the_step),
         cmocka_unit_test(test_the_time_is_saved_only_while_values_expire),
         cmocka_unit_test(test_a_small_step_back_is_made_up_for_within_a_minute),
         cmocka_unit_test(test_departed_keys_are_exact_until_the_table_is_full),
