@@ -193,13 +193,21 @@ static void writer_publish(struct sim *s, struct writer *w) {
 
 /* ---- running ---- */
 
+/* The store follows up to 0.5 s slowly. A restart can leave that much of a larger step. */
+static bool makes_up_for_a_step(struct sim *s) {
+    struct oc_now now = sim_now(s);
+    uint64_t lag_us = oc_time_us(&s->store->log, &now) - now.wall_ns / OC_NS_PER_US;
+
+    return lag_us > 0 && lag_us <= 500000;
+}
+
 static void tick(struct sim *s) {
     struct oc_objects_stats st;
     uint64_t acked = s->acked_seq, at = s->mono_ns;
 
     oc_objects_tick(s->store);
     oc_objects_stats(s->store, &st);
-    if (st.write_failures == 0 && !sim_disk_dead(s->disk)) {
+    if (st.write_failures == 0 && !sim_disk_dead(s->disk) && !makes_up_for_a_step(s)) {
         s->model.followed_ns = s->model.stepped_ns;
     }
     if (st.sync_failures != s->sync_failures) {
