@@ -62,6 +62,7 @@ struct oc_upload_limit {
     uint64_t bytes, peak;                  /* that they hold; the most since they began */
     uint64_t wanted_bytes;                 /* of that, what uploads hold that were not refused */
     uint64_t large_bytes;                  /* of that, what the large ones hold */
+    uint64_t leaving_bytes;                /* of `bytes`, what those hold that have failed */
     uint64_t records_before, files_before; /* what reclaim had evicted when they began */
     uint64_t refused_until_ns;
 };
@@ -207,6 +208,7 @@ struct oc_upload {
     struct oc_list link;
     uint64_t unplanned; /* bytes taken from the limit for uploads of unknown length */
     enum { OC_UPLOAD_SMALL, OC_UPLOAD_LARGE, OC_UPLOAD_REFUSED } standing;
+    bool leaving; /* a write has reported the refusal */
     struct oc_objects *store;
     struct oc_valfile file;
     struct oc_file_ref ref;

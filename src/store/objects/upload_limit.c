@@ -65,6 +65,16 @@ static void refuse_largest(struct oc_upload_limit *l, struct oc_upload *u, uint6
     stop_counting(l, largest);
 }
 
+/* Its file is about to go. A retry can come first, and must wait for that space instead of
+ * evicting.
+ */
+static void start_leaving(struct oc_upload_limit *l, struct oc_upload *u) {
+    if (!u->leaving) {
+        u->leaving = true;
+        l->leaving_bytes += u->unplanned;
+    }
+}
+
 static void grow(struct oc_upload_limit *l, struct oc_upload *u, uint64_t bytes) {
     if (u->unplanned == 0) {
         oc_list_push_back(&l->uploads, &u->link);
@@ -103,8 +113,10 @@ int oc_upload_limit_take(struct oc_upload *u, uint64_t bytes) {
         l->refused_until_ns = now_ns + RETRY_NS;
     }
     if (u->standing == OC_UPLOAD_REFUSED) {
+        start_leaving(l, u);
         rc = OC_E_RANGE;
-    } else if (l->bytes + bytes > all) {
+    } else if (l->bytes + bytes > all ||
+               (l->leaving_bytes > 0 && l->bytes + bytes > room + cap / LARGE_EVICT_PART)) {
         rc = OC_AGAIN;
     } else {
         grow(l, u, bytes);
@@ -122,6 +134,9 @@ void oc_upload_limit_give(struct oc_upload *u) {
     pthread_mutex_lock(&l->mu);
     OC_CHECK(u->unplanned <= l->bytes);
     stop_counting(l, u);
+    if (u->leaving) {
+        l->leaving_bytes -= u->unplanned;
+    }
     l->bytes -= u->unplanned;
     oc_list_remove(&u->link);
     pthread_mutex_unlock(&l->mu);

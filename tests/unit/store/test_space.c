@@ -387,6 +387,41 @@ static void test_a_shortened_value_file(void **state) {
     rig_done(&r);
 }
 
+static void test_a_retry_waits_for_the_space_of_a_refused_upload(void **state) {
+    static const uint8_t chunk[OC_CHUNK_BYTES];
+    struct oc_upload *refused, *retry;
+    char key[16];
+    struct rig r;
+    int rc;
+
+    (void)state;
+    rig_init(&r);
+    r.cfg.reclaim = true;
+    r.cfg.max_disk_bytes = 64u << 20;
+    rig_open(&r);
+    for (unsigned i = 0; i < 70; i++) {
+        (void)snprintf(key, sizeof key, "k%u", i);
+        assert_int_equal(rig_put_waiting(&r, key, i, 1u << 20), 0);
+    }
+    assert_int_equal(oc_upload_begin(r.s, &refused, NULL), 0);
+    oc_upload_expect(refused, 0);
+    do {
+        rig_pass_ms(&r, 100);
+        oc_objects_tick(r.s);
+        while (oc_objects_reclaim(r.s)) {
+        }
+        rc = oc_upload_write(refused, chunk, sizeof chunk, NULL);
+    } while (rc == 0);
+    assert_int_equal(rc, OC_E_RANGE);
+    assert_int_equal(oc_upload_begin(r.s, &retry, NULL), 0);
+    oc_upload_expect(retry, 0);
+    assert_int_equal(oc_upload_write(retry, chunk, sizeof chunk, NULL), OC_AGAIN);
+    oc_upload_free(refused);
+    assert_int_equal(oc_upload_write(retry, chunk, sizeof chunk, NULL), 0);
+    oc_upload_free(retry);
+    rig_done(&r);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_segments_up_to_the_cap),
@@ -399,6 +434,7 @@ int main(void) {
         cmocka_unit_test(test_cap_from_free_space),
         cmocka_unit_test(test_segments_of_a_small_cap),
         cmocka_unit_test(test_a_shortened_value_file),
+        cmocka_unit_test(test_a_retry_waits_for_the_space_of_a_refused_upload),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
