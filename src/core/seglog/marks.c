@@ -16,6 +16,9 @@
 /* On a disk that takes so long for so many updates in a row, no further key gets its own mark. */
 #define SLOW_NS      (200 * OC_NS_PER_MS)
 #define SLOW_UPDATES 3u
+/* A write waits for the running update and for its own. Four such syncs would come close to a
+ * client's deadline of 10 s, so one update then marks every value. */
+#define STALL_NS (2 * OC_NS_PER_S)
 
 uint32_t oc_mark_key(struct oc_span key) {
     return oc_crc32c(0, key.p, key.len);
@@ -109,7 +112,10 @@ static bool is_stored(const struct oc_marks *m, uint32_t key, uint64_t from, uin
 bool oc_marks_note(struct oc_marks *m, const struct oc_replacement *r) {
     OC_CHECK(r->from >= OC_MARKS_ALL && m->count <= OC_MARKS_KEYS);
     m->newest = oc_max(m->newest, r->version);
-    if (r->expired_s != 0) {
+    if (m->stalls &&
+        (m->writing.from == OC_MARKS_ALL || !is_stored(m, r->key, r->from, r->expired_s))) {
+        widen(&m->range, OC_MARKS_ALL, r->version);
+    } else if (r->expired_s != 0) {
         need_expiry(m, r);
     } else {
         need_key(m, r);
@@ -181,6 +187,10 @@ void oc_marks_end_update(struct oc_marks *m, bool ok, uint64_t began_ns, uint64_
     } else {
         m->stored = (struct oc_mark_set){0};
     }
+}
+
+void oc_marks_note_sync(struct oc_marks *m, uint64_t took_ns) {
+    m->stalls = took_ns >= STALL_NS;
 }
 
 static void end_interval(struct oc_marks *m, uint64_t durable_version, uint32_t time_s) {

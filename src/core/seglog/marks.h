@@ -58,6 +58,7 @@ struct oc_marks {
     uint64_t asked, taken, served;
     uint64_t asked_before; /* when this interval began */
     unsigned slow_updates; /* in a row */
+    bool stalls;           /* the last write of CLOCK took very long */
     uint64_t seen, seen_ns, interval_ns;
 };
 
@@ -79,6 +80,9 @@ void oc_marks_keep_all(struct oc_marks *m, uint64_t version);
 /* An update writes m->writing into both slots of CLOCK. One at a time. */
 void oc_marks_begin_update(struct oc_marks *m);
 void oc_marks_end_update(struct oc_marks *m, bool ok, uint64_t began_ns, uint64_t now_ns);
+
+/* After each write of CLOCK, with or without an update. */
+void oc_marks_note_sync(struct oc_marks *m, uint64_t took_ns);
 
 /* Gives up marks whose writes are durable. `time_s` is the time of expiry. True: update CLOCK. */
 bool oc_marks_tick(struct oc_marks *m, uint64_t durable_version, uint64_t now_ns, uint32_t time_s);

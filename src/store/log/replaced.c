@@ -91,6 +91,14 @@ int oc_replaced_confirm(struct oc_seglog *log) {
     return rc == 0 ? 0 : OC_E_UNAVAILABLE;
 }
 
+void oc_replaced_note_sync(struct oc_seglog *log, uint64_t began_ns) {
+    uint64_t took_ns = oc_clock_now(log->cfg.clock).mono_ns - began_ns;
+
+    lock(&log->replaced);
+    oc_marks_note_sync(&log->replaced.marks, took_ns);
+    unlock(&log->replaced);
+}
+
 /* After a failure, the next write of CLOCK has the change. */
 static void give_up_marks(struct oc_seglog *log) {
     pthread_mutex_lock(&log->append_mu);

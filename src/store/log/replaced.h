@@ -34,6 +34,8 @@ bool oc_replaced_note(struct oc_seglog *log, struct oc_replacement r);
 /* Makes the writes that were noted so far safe to acknowledge, or returns OC_E_UNAVAILABLE. BLOCKS.
  */
 int oc_replaced_confirm(struct oc_seglog *log);
+/* A write of CLOCK that began at that time has ended. */
+void oc_replaced_note_sync(struct oc_seglog *log, uint64_t began_ns);
 /* By one thread at a time. BLOCKS. */
 void oc_replaced_tick(struct oc_seglog *log);
 /* Gives up the marks now if all their writes are durable. BLOCKS. */

@@ -205,6 +205,7 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
         rc = log->disk->sync(log->clock_file, err);
     }
     if (rc == 0) {
+        oc_replaced_note_sync(log, now.mono_ns);
         log->clock_sequence = slot.sequence;
         log->clock_ceiling = ceiling;
         log->clock_marked = mark;

@@ -198,8 +198,10 @@ static void test_refills_revive_no_expired_value_under_a_clock_that_is_behind(vo
 
 static struct rig *synced_rig;
 
+static unsigned sync_ms;
+
 static int slow_sync(struct oc_file *f, struct oc_error *err) {
-    rig_pass_ms(synced_rig, 1000);
+    rig_pass_ms(synced_rig, sync_ms);
     return synced_rig->disk->sync(f, err);
 }
 
@@ -210,10 +212,40 @@ static void test_a_slow_disk_gives_few_keys_their_own_marks(void **state) {
     open_with_old_values(&r);
     synced_rig = &r;
     r.sync = slow_sync;
+    sync_ms = 1000;
     rig_reopen(&r, true);
     put_many(&r, "old", 100, 0);
     assert_int_equal(rig_stats(&r).mark_updates, 4);
     rig_done(&r);
+}
+
+static void overwrite_for_a_minute(struct rig *r) {
+    for (int second = 0; second < 60; second++) {
+        put_many(r, "old", 20, 0);
+        assert_int_equal(oc_seglog_sync(&r->s->log, NULL), 0);
+        rig_pass_ms(r, 1000);
+        put_many(r, "old", 1, 0);
+        oc_objects_tick(r->s);
+    }
+}
+
+static void test_a_disk_that_stalls_marks_all_values_once_until_it_recovers(void **state) {
+    struct rig r;
+
+    (void)state;
+    for (unsigned recovers = 0; recovers < 2; recovers++) {
+        open_with_old_values(&r);
+        synced_rig = &r;
+        r.sync = slow_sync;
+        sync_ms = 3000;
+        rig_reopen(&r, true);
+        overwrite_for_a_minute(&r);
+        assert_int_equal(rig_stats(&r).mark_updates, 1);
+        sync_ms = recovers ? 0 : sync_ms;
+        overwrite_for_a_minute(&r);
+        assert_int_equal(reboot(&r).keys, recovers ? 980 : 0);
+        rig_done(&r);
+    }
 }
 
 static unsigned syncs_left;
@@ -708,6 +740,7 @@ int main(void) {
         cmocka_unit_test(test_overwrites_of_unsynced_values_cost_no_older_one),
         cmocka_unit_test(test_refills_revive_no_expired_value_under_a_clock_that_is_behind),
         cmocka_unit_test(test_a_slow_disk_gives_few_keys_their_own_marks),
+        cmocka_unit_test(test_a_disk_that_stalls_marks_all_values_once_until_it_recovers),
         cmocka_unit_test(test_an_event_loop_commits_without_a_sync),
         cmocka_unit_test(test_a_start_that_fails_leaves_the_marks_to_the_next),
         cmocka_unit_test(test_after_the_sync_for_a_stop_a_power_loss_costs_nothing),
