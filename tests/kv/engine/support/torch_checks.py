@@ -662,7 +662,7 @@ def check_moving_experts():
 
     def after(writer, write):
         write()
-        edits.hand_over(worker, writer, Writer.ENGINE, True, False)
+        edits.hand_over(worker, writer, Writer.ENGINE, True, False, False)
         found, is_complete, _ = edits.checksum_with_edits(worker)
         assert is_complete
         return found
