@@ -174,6 +174,18 @@ void oc_marks_begin_update(struct oc_marks *m) {
     m->updating = true;
 }
 
+bool oc_marks_restart_update(struct oc_marks *m) {
+    OC_CHECK(m->updating);
+    if (!m->stalls || m->asked == m->taken || m->writing.from == OC_MARKS_ALL) {
+        return false;
+    }
+    /* The first slot may have given up some of the stored marks. */
+    m->stored = (struct oc_mark_set){0};
+    widen(&m->range, OC_MARKS_ALL, m->newest);
+    oc_marks_begin_update(m);
+    return true;
+}
+
 void oc_marks_end_update(struct oc_marks *m, bool ok, uint64_t began_ns, uint64_t now_ns) {
     OC_CHECK(m->updating && m->served <= m->taken && m->taken <= m->asked);
     m->updating = false;

@@ -79,6 +79,9 @@ void oc_marks_keep_all(struct oc_marks *m, uint64_t version);
 
 /* An update writes m->writing into both slots of CLOCK. One at a time. */
 void oc_marks_begin_update(struct oc_marks *m);
+/* After the first slot. True: the disk has begun to stall while writes wait for the next update, so
+ * this one now covers them too, and must write both slots again. */
+bool oc_marks_restart_update(struct oc_marks *m);
 void oc_marks_end_update(struct oc_marks *m, bool ok, uint64_t began_ns, uint64_t now_ns);
 
 /* After each write of CLOCK, with or without an update. */

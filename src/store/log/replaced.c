@@ -63,8 +63,15 @@ static int update(struct oc_seglog *log, struct oc_log_pos durable) {
     lock(r);
     oc_marks_begin_update(&r->marks);
     unlock(r);
-    int rc = oc_vclock_write_both(log, durable);
+    int rc = oc_vclock_write_one(log, durable);
 
+    lock(r);
+    bool restarts = oc_marks_restart_update(&r->marks);
+
+    unlock(r);
+    if (rc == 0) {
+        rc = restarts ? oc_vclock_write_both(log, durable) : oc_vclock_write_one(log, durable);
+    }
     lock(r);
     oc_marks_end_update(&r->marks, rc == 0, began_ns, oc_clock_now(log->cfg.clock).mono_ns);
     unlock(r);

@@ -602,6 +602,8 @@ void oc_vclock_note_damage(struct oc_seglog *log, uint64_t segment, uint64_t off
  * the unsynced end of the log, and else none. `newest` is the newest version found. Returns a
  * version that none of the store's exceeds. */
 uint64_t oc_vclock_lost_marks(struct oc_seglog *log, uint64_t newest, struct oc_mark_set *ret);
+/* clock_mu held. Writes the older slot of CLOCK. */
+int oc_vclock_write_one(struct oc_seglog *log, struct oc_log_pos durable);
 /* clock_mu held. As oc_vclock_mark_twice. */
 int oc_vclock_write_both(struct oc_seglog *log, struct oc_log_pos durable);
 /* `clean`: let the next start go on without a gap. BLOCKS. */

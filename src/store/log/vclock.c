@@ -216,7 +216,7 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
     return rc;
 }
 
-static int write_one(struct oc_seglog *log, struct oc_log_pos durable) {
+int oc_vclock_write_one(struct oc_seglog *log, struct oc_log_pos durable) {
     int rc = write_clock(log, log->clock_ceiling, durable, NULL);
 
     if (rc != 0) {
@@ -226,9 +226,9 @@ static int write_one(struct oc_seglog *log, struct oc_log_pos durable) {
 }
 
 int oc_vclock_write_both(struct oc_seglog *log, struct oc_log_pos durable) {
-    int rc = write_one(log, durable);
+    int rc = oc_vclock_write_one(log, durable);
 
-    return rc == 0 ? write_one(log, durable) : rc;
+    return rc == 0 ? oc_vclock_write_one(log, durable) : rc;
 }
 
 /* Make a ceiling durable that was chosen before the lock was taken: a greater one may be there by
@@ -635,7 +635,7 @@ int oc_vclock_set_safe(struct oc_seglog *log) {
     pthread_mutex_lock(&log->clock_mu);
     if (!log->clock_safe) {
         log->clock_safe = true;
-        rc = write_one(log, log->clock_marked);
+        rc = oc_vclock_write_one(log, log->clock_marked);
     }
     pthread_mutex_unlock(&log->clock_mu);
     return rc;
@@ -715,7 +715,7 @@ uint16_t oc_vclock_detail(struct oc_seglog *log, uint64_t version, uint32_t at_s
 
 int oc_vclock_persist(struct oc_seglog *log) {
     pthread_mutex_lock(&log->clock_mu);
-    int rc = write_one(log, log->clock_marked);
+    int rc = oc_vclock_write_one(log, log->clock_marked);
     pthread_mutex_unlock(&log->clock_mu);
     return rc;
 }

@@ -248,6 +248,37 @@ static void test_a_disk_that_stalls_marks_all_values_once_until_it_recovers(void
     }
 }
 
+static unsigned stalled_syncs;
+
+/* Another writer overwrites a key during the first one. */
+static int stalled_sync(struct oc_file *f, struct oc_error *err) {
+    if (sync_ms > 0 && stalled_syncs++ == 0) {
+        struct oc_seglog *log = &synced_rig->s->log;
+        struct oc_replacement other = {
+            .version = oc_n_get(&log->last_written), .from = OC_MARKS_ALL, .key = 1};
+
+        assert_false(oc_replaced_note(log, other));
+    }
+    return slow_sync(f, err);
+}
+
+static void test_an_update_that_meets_a_stall_serves_the_writes_behind_it(void **state) {
+    struct rig r;
+
+    (void)state;
+    open_with_old_values(&r);
+    synced_rig = &r;
+    r.sync = stalled_sync;
+    sync_ms = 0;
+    rig_reopen(&r, true);
+    sync_ms = 3000;
+    put_many(&r, "old", 1, 0);
+    assert_int_equal(oc_objects_confirm(r.s), 0);
+    assert_int_equal(stalled_syncs, 3);
+    assert_int_equal(reboot(&r).keys, 0);
+    rig_done(&r);
+}
+
 static unsigned syncs_left;
 
 static int count_sync(struct oc_file *f, struct oc_error *err) {
@@ -741,6 +772,7 @@ int main(void) {
         cmocka_unit_test(test_refills_revive_no_expired_value_under_a_clock_that_is_behind),
         cmocka_unit_test(test_a_slow_disk_gives_few_keys_their_own_marks),
         cmocka_unit_test(test_a_disk_that_stalls_marks_all_values_once_until_it_recovers),
+        cmocka_unit_test(test_an_update_that_meets_a_stall_serves_the_writes_behind_it),
         cmocka_unit_test(test_an_event_loop_commits_without_a_sync),
         cmocka_unit_test(test_a_start_that_fails_leaves_the_marks_to_the_next),
         cmocka_unit_test(test_after_the_sync_for_a_stop_a_power_loss_costs_nothing),
