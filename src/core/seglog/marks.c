@@ -195,6 +195,9 @@ void oc_marks_end_update(struct oc_marks *m, bool ok, uint64_t began_ns, uint64_
     }
     if (ok) {
         m->stored = m->writing;
+        if (m->stored.from == OC_MARKS_ALL) {
+            m->taken = m->asked; /* it covers the writes that came meanwhile too */
+        }
         m->served = m->taken;
     } else {
         m->stored = (struct oc_mark_set){0};

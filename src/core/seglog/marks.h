@@ -69,7 +69,7 @@ bool oc_mark_set_is_empty(const struct oc_mark_set *set);
 bool oc_mark_set_covers(const struct oc_mark_set *set, uint32_t key, uint64_t version,
                         uint32_t expires_at_s);
 
-/* True: the write can be acknowledged. False: only after an update that begins from now on. */
+/* True: the write can be acknowledged. False: only once `served` has reached `asked`. */
 bool oc_marks_note(struct oc_marks *m, const struct oc_replacement *r);
 /* Some write waits for an update. */
 bool oc_marks_are_awaited(const struct oc_marks *m);

@@ -250,12 +250,12 @@ static void test_a_disk_that_stalls_marks_all_values_once_until_it_recovers(void
 
 static unsigned stalled_syncs;
 
-/* Another writer overwrites a key during the first one. */
+/* Another writer overwrites a key during each. */
 static int stalled_sync(struct oc_file *f, struct oc_error *err) {
-    if (sync_ms > 0 && stalled_syncs++ == 0) {
+    if (sync_ms > 0) {
         struct oc_seglog *log = &synced_rig->s->log;
         struct oc_replacement other = {
-            .version = oc_n_get(&log->last_written), .from = OC_MARKS_ALL, .key = 1};
+            .version = oc_n_get(&log->last_written), .from = OC_MARKS_ALL, .key = ++stalled_syncs};
 
         assert_false(oc_replaced_note(log, other));
     }
