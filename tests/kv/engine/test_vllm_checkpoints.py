@@ -1,4 +1,4 @@
-"""Real engines with other weights do not load each other's blocks, and those of 0.7.0 still hit."""
+"""Real engines with other weights do not load each other's blocks, and those of 0.8.0 still hit."""
 
 import shutil
 
@@ -60,7 +60,7 @@ def test_a_fingerprint_only_separates_engines(in_turn, folder, options):
     [
         pytest.param("dense", {}, 288, marks=pytest.mark.ci),
         ("dense", {"adapter": "tier"}, 288),
-        ("dense", {"extra": {"orbitkv.model_fingerprint": "prod"}}, 0),
+        ("dense", {"extra": {"orbitkv.model_fingerprint": "prod"}}, 288),
         ("gemma3", {"load_format": "safetensors"}, 288),
         ("mamba", {"prefix_match_unit": 16}, 288),
         ("images", {"mm_processor_kwargs": {"do_resize": True}}, 288),
