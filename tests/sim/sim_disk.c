@@ -276,7 +276,7 @@ static int sim_pwritev(struct oc_file *f, const struct iovec *iov, int iov_count
         /* Any leading part may have been done. */
         len = (size_t)oc_rng_below(&d->rng, len + 1);
     }
-    if (died && d->faults.whole_pages) {
+    if ((died || error != 0) && d->faults.whole_pages) {
         size_t over = (offset + len) % 4096;
 
         len = len > over ? len - over : 0;
