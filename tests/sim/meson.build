@@ -16,6 +16,7 @@ foreach first : ['1', '46']
   test('store simulator, seeds from ' + first, sim_store, args: ['--only', 'crashes', '--first', first, '--seeds', '45'],
     suite: 'sim', timeout: 300)
 endforeach
+test('store simulator, a doubt ends with its segments', sim_store, args: ['--only', 'both', '--seed', '4340'], suite: 'sim')
 test('store aging, seeds from 1', sim_store, args: ['--only', 'aging', '--seeds', '8'], suite: 'sim', timeout: 300)
 foreach load : ['overwrites-in-a-full-store', 'short-lived-keys', 'idle-after-deletes', 'overwrites-with-room', 'short-ttls',
     'power-losses', 'deletes-after-a-failed-sync', 'segment-ids-wrap']

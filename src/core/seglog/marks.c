@@ -16,9 +16,9 @@
 /* On a disk that takes so long for so many updates in a row, no further key gets its own mark. */
 #define SLOW_NS      (200 * OC_NS_PER_MS)
 #define SLOW_UPDATES 3u
-/* A write waits for the running update and for its own. Four such syncs would come close to a
- * client's deadline of 10 s, so one update then marks every value. */
-#define STALL_NS (2 * OC_NS_PER_S)
+/* Among other writers, a write can wait for three updates and a save of the time. Seven such syncs
+ * would come close to a client's deadline of 10 s, so one update then marks every value. */
+#define STALL_NS (1250 * OC_NS_PER_MS)
 
 uint32_t oc_mark_key(struct oc_span key) {
     return oc_crc32c(0, key.p, key.len);
@@ -169,6 +169,9 @@ static bool has_changed(const struct oc_marks *m) {
 }
 
 void oc_marks_begin_update(struct oc_marks *m) {
+    if (m->stalls && oc_marks_are_awaited(m)) {
+        widen(&m->range, OC_MARKS_ALL, m->newest);
+    }
     m->writing = needed(m);
     m->taken = m->asked;
     m->updating = true;
@@ -181,7 +184,6 @@ bool oc_marks_restart_update(struct oc_marks *m) {
     }
     /* The first slot may have given up some of the stored marks. */
     m->stored = (struct oc_mark_set){0};
-    widen(&m->range, OC_MARKS_ALL, m->newest);
     oc_marks_begin_update(m);
     return true;
 }

@@ -736,6 +736,8 @@ static inline void oc_segment_raise(struct oc_segment *seg, uint64_t version) {
 static inline bool oc_seglog_suspects(const struct oc_seglog *log) {
     return atomic_load(&log->suspect) || atomic_load(&log->doubt) != 0;
 }
+/* Whether a segment is left that this doubt concerns. */
+bool oc_seglog_doubt_lasts(struct oc_seglog *log, uint64_t doubt);
 /* What a checkpoint of now has to say of it; `more`: it has reason to doubt beyond that. Ends the
  * doubt of earlier processes once its segments are gone. */
 uint64_t oc_seglog_doubt(struct oc_seglog *log, bool more);

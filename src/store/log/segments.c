@@ -516,9 +516,16 @@ void oc_segments_seal(struct oc_seglog *log) {
     }
 }
 
+bool oc_seglog_doubt_lasts(struct oc_seglog *log, uint64_t doubt) {
+    pthread_mutex_lock(&log->segs.mu);
+    bool there = doubt != 0 && log->segs.count > 0 && log->segs.v[0]->id <= doubt;
+
+    pthread_mutex_unlock(&log->segs.mu);
+    return there;
+}
+
 uint64_t oc_seglog_doubt(struct oc_seglog *log, bool more) {
     uint64_t doubt = atomic_load(&log->doubt);
-    bool there = false;
 
     if (more || atomic_load(&log->suspect)) {
         pthread_mutex_lock(&log->append_mu);
@@ -529,13 +536,11 @@ uint64_t oc_seglog_doubt(struct oc_seglog *log, bool more) {
     if (doubt == 0) {
         return 0;
     }
-    pthread_mutex_lock(&log->segs.mu);
-    there = log->segs.count > 0 && log->segs.v[0]->id <= doubt;
-    pthread_mutex_unlock(&log->segs.mu);
-    if (!there) {
-        atomic_store(&log->doubt, 0);
+    if (oc_seglog_doubt_lasts(log, doubt)) {
+        return doubt;
     }
-    return there ? doubt : 0;
+    atomic_store(&log->doubt, 0);
+    return 0;
 }
 
 void oc_seglog_limit_doubt(struct oc_seglog *log) {

@@ -254,6 +254,7 @@ void oc_objects_account(struct oc_objects *s, size_t key_len, const struct oc_en
     }
     if (has_value && now->expires_at_s != 0) {
         oc_n_add(oc_expiry_slot(s, now->expires_at_s), disk_bytes(key_len, now));
+        oc_expiry_note(s, now->expires_at_s);
     }
     if (had_value && was->expires_at_s != 0) {
         atomic_fetch_sub(oc_expiry_slot(s, was->expires_at_s), disk_bytes(key_len, was));

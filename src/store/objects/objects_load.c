@@ -379,7 +379,7 @@ static int drop_outdated(struct oc_objects *s, const struct oc_recovery *rec) {
     struct oc_mark_set marks;
     uint64_t every = oc_vclock_lost_marks(log, rec->newest_version, &marks);
     /* A tombstone needs the key, which the index may then lack. */
-    bool incomplete = atomic_load(&log->suspect) || rec->doubt != 0;
+    bool incomplete = atomic_load(&log->suspect) || oc_seglog_doubt_lasts(log, rec->doubt);
 
     if (s->cfg.keep_outdated) {
         version = 0;

@@ -120,8 +120,15 @@ struct oc_objects {
     _Atomic uint64_t expired_before_load;       /* stands for the slots of all seconds up to then */
     _Atomic bool expiry_waits;                  /* for a later time in CLOCK */
     _Atomic uint32_t swept_s;                   /* that of the last complete round */
+    /* No stored expiry is below both: the least that the last round of the sweep has met or that
+     * was set during it, and the same for this round. They are subtracted from UINT32_MAX. */
+    _Atomic uint64_t soonest_before, soonest;
     _Atomic uint64_t expiring[OC_EXPIRY_SLOTS]; /* live disk bytes by their second of expiry */
 };
+
+static inline void oc_expiry_note(struct oc_objects *s, uint32_t at_s) {
+    oc_n_raise(&s->soonest, UINT32_MAX - at_s);
+}
 
 static inline _Atomic uint64_t *oc_expiry_slot(struct oc_objects *s, uint64_t at_s) {
     if (at_s <= s->loaded_s) {

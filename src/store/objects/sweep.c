@@ -34,6 +34,9 @@ static int sweep_floored(struct shard_sweep *w, struct oc_span key, const struct
 static int sweep_one(void *arg, struct oc_span key, const struct oc_entry *e) {
     struct shard_sweep *w = arg;
 
+    if (e->expires_at_s != 0) {
+        oc_expiry_note(w->s, e->expires_at_s);
+    }
     if (e->version <= w->floor && (e->flags & OC_ENTRY_TOMBSTONE) == 0) {
         return sweep_floored(w, key, e);
     }
@@ -82,6 +85,7 @@ static void next_shard(struct oc_objects *s) {
     oc_index_cursor_reset(s->sweep);
     s->sweep_shard = (s->sweep_shard + 1) % s->shard_count;
     if (s->sweep_shard == 0) {
+        atomic_store(&s->soonest_before, atomic_exchange(&s->soonest, 0));
         atomic_store(&s->swept_s, s->round_began_s);
         s->round_began_s = oc_time_durable_s(&s->log);
     }
@@ -145,13 +149,14 @@ void oc_sweep_tick(struct oc_objects *s) {
     pthread_mutex_unlock(&s->sweep_mu);
 }
 
-/* Later seconds share the slots, so it may also be true for those. */
+/* Later seconds share the slots, so it may also be true for those while some value is due. */
 static bool expires_at(struct oc_objects *s, uint32_t at_s) {
     uint64_t stored_s[OC_STEPS_MAX + 1];
     unsigned count = oc_time_stored_s(&s->log, at_s, stored_s);
+    uint64_t soonest_s = UINT32_MAX - oc_max(oc_n_get(&s->soonest), oc_n_get(&s->soonest_before));
 
     for (unsigned i = 0; i < count; i++) {
-        if (oc_n_get(oc_expiry_slot(s, stored_s[i])) != 0) {
+        if (stored_s[i] >= soonest_s && oc_n_get(oc_expiry_slot(s, stored_s[i])) != 0) {
             return true;
         }
     }

@@ -713,6 +713,8 @@ static void test_the_time_is_saved_only_while_values_expire(void **state) {
     uint32_t now_s = oc_objects_time_s(r.s);
 
     assert_int_equal(rig_put_ttl(&r, "a", 1, 10, now_s + 10), 0);
+    assert_int_equal(rig_put_ttl(&r, "same slot as 5", 1, 10, now_s + 5 + OC_EXPIRY_SLOTS), 0);
+    assert_int_equal(rig_put_ttl(&r, "same slot as 15", 1, 10, now_s + 15 + OC_EXPIRY_SLOTS), 0);
     uint64_t writes = r.s->log.clock_sequence;
 
     for (int ticks = 0; ticks < 200; ticks++) {
