@@ -19,8 +19,8 @@ struct sim_faults {
     unsigned write_eio;
     unsigned sync_eio;
     uint64_t space_bytes; /* size of the volume */
-    bool whole_pages;   /* a write that fails or is killed ends at a page boundary, as on Linux */
-    bool whole_sectors; /* a power loss tears a write only at a sector boundary of the file */
+    bool whole_pages;     /* a write that fails or is killed ends at a page boundary, as on Linux */
+    bool whole_sectors;   /* a power loss tears a write only at a sector boundary of the file */
 };
 
 struct sim_disk *sim_disk_new(uint64_t seed, uint64_t space_bytes);

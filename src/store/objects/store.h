@@ -116,10 +116,10 @@ struct oc_objects {
     struct oc_index_cursor *sweep;
     uint32_t round_began_s; /* the durable time when this round over the shards began */
     /* -- no lock -- */
-    uint32_t loaded_s;                          /* when the load began */
-    _Atomic uint64_t expired_before_load;       /* stands for the slots of all seconds up to then */
-    _Atomic bool expiry_waits;                  /* for a later time in CLOCK */
-    _Atomic uint32_t swept_s;                   /* that of the last complete round */
+    uint32_t loaded_s;                    /* when the load began */
+    _Atomic uint64_t expired_before_load; /* stands for the slots of all seconds up to then */
+    _Atomic bool expiry_waits;            /* for a later time in CLOCK */
+    _Atomic uint32_t swept_s;             /* that of the last complete round */
     /* No stored expiry is below both: the least that the last round of the sweep has met or that
      * was set during it, and the same for this round. They are subtracted from UINT32_MAX. */
     _Atomic uint64_t soonest_before, soonest;
