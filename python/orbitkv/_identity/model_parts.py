@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import itertools
 import operator
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from torch import Tensor
@@ -83,7 +83,7 @@ class KeptParts(Parts):
         found = list(self._list_objects(models))
         return len(found) == len(self._objects) and all(map(operator.is_, found, self._objects))
 
-    def _outer_tables(self) -> list[dict[Any, Any]]:
+    def _outer_tables(self) -> list[Mapping[Any, Any]]:
         hooks = torch_module._global_forward_hooks, torch_module._global_forward_pre_hooks
         return [*map(vars, self.modules.values()), *hooks]
 
