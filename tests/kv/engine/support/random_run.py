@@ -125,9 +125,9 @@ class Run:
         self._peer, self._saved_keys = self._kv.member(etcd, "peer", ["own"]), []
         save = Namespace.start_save
 
-        def record_and_save(namespace, keys, *args):
+        def record_and_save(namespace, keys, *args, **options):
             self._saved_keys += keys
-            return save(namespace, keys, *args)
+            return save(namespace, keys, *args, **options)
 
         self._patches.enter_context(mock.patch.object(Namespace, "start_save", record_and_save))
 
