@@ -14,13 +14,10 @@
 
 /* The engine's greeting names a range of versions, and the manager's answer the newest that both
  * speak. This build has one. Both ends ignore unknown feature bits, flags and fields. */
-#define OC_KV_CHANNEL_VERSION 1u
-#define OC_KV_CHANNEL_FEATURES                                                                     \
-    (OC_KV_REQUIRED_FEATURES | OC_KV_HAS_PREFILL_COUNTS | OC_KV_HAS_STAMPS)
-/* Each end refuses a peer that lacks one of these bits. Release 0.7.0 reads them one by one. */
-#define OC_KV_REQUIRED_FEATURES UINT64_C(0x3f)
-/* The manager has COUNT_PREFILL. */
-#define OC_KV_HAS_PREFILL_COUNTS UINT64_C(64)
+#define OC_KV_CHANNEL_VERSION  1u
+#define OC_KV_CHANNEL_FEATURES (OC_KV_REQUIRED_FEATURES | OC_KV_HAS_STAMPS)
+/* The bits of release 0.8.0. Each end refuses a peer that lacks one of them. */
+#define OC_KV_REQUIRED_FEATURES UINT64_C(0x7f)
 /* The manager has OC_KV_STAMPED and LAST_DROP. */
 #define OC_KV_HAS_STAMPS UINT64_C(128)
 

@@ -692,7 +692,7 @@ void orbitkv_count_prompt(struct orbitkv_client *c, uint32_t wanted_tokens,
 void orbitkv_count_prefill(struct orbitkv_client *c, uint32_t engine_tokens, uint32_t loaded_tokens,
                            uint32_t computed_tokens) {
     oc_kv_client_lock(c);
-    if (c->link != NULL && (c->link->features & OC_KV_HAS_PREFILL_COUNTS) != 0) {
+    if (c->link != NULL) {
         oc_kv_client_notify(c, c->link->serial,
                             (struct oc_kv_header){.op = OC_KV_OP_COUNT_PREFILL,
                                                   .computed_tokens = computed_tokens,

@@ -129,7 +129,7 @@ int oc_kv_link_check(struct oc_kv_link *l, struct oc_error *err) {
                 welcome->version);
         } else if ((welcome->features & OC_KV_REQUIRED_FEATURES) != OC_KV_REQUIRED_FEATURES) {
             r = oc_error_set(err, OC_E_UNIMPLEMENTED,
-                             "the manager is too old; install 0.7.0 or later");
+                             "the manager is too old; install 0.8.0 or later");
         }
         l->welcomed = true;
         l->features = welcome->features;
