@@ -168,7 +168,7 @@ def close_all(nodes):
     assert not any("Sanitizer" in log or "runtime error" in log for log in logs.values())
 
 
-def build_release(release):
+def build_last_release():
     tool = os.path.join(ROOT, "tools/build-previous")
-    subprocess.run([tool, "object", release], check=True, timeout=3000)
-    return os.path.join(ROOT, f".deps/previous-object-{release}/build/src/apps/ocache")
+    subprocess.run([tool, "object"], check=True, timeout=3000)
+    return os.path.join(ROOT, ".deps/previous-object-0.8/build/src/apps/ocache")

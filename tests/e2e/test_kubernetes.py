@@ -15,14 +15,13 @@ import yaml
 from certs import Certificates
 from cluster import free_ports
 from harness import ROOT, wait_for
-from test_charts import CHANGED, DEPLOY, EVERYTHING, PLAIN, PRIVILEGED, helm
+from test_charts import CHANGED, DEPLOY, EVERYTHING, NAMED_ETCD, PLAIN, PRIVILEGED, helm
 
 pytestmark = pytest.mark.kubernetes
 
-RELEASED = "d0ba52f7"
+RELEASED = "abdd5f60"
 CLASSES = "/apis/node.k8s.io/v1/runtimeclasses"
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
-SCALE = "/apis/apps/v1/namespaces/ocache/statefulsets/cache/scale"
 OPERATOR = {
     "metadata": {"name": "clusterpolicies.nvidia.com"},
     "spec": {
@@ -169,13 +168,9 @@ def test_it_installs_with_every_value(api, chart):
 def test_it_upgrades_the_last_release_with_its_values(api, released, chart):
     before = api.apply("install", chart, released / chart, values=EVERYTHING[chart])
     if chart == "ocache":
-        with pytest.raises(AssertionError, match="scale statefulset cache --replicas=0"):
-            api.apply("upgrade", chart, DEPLOY / "helm" / chart, "--reuse-values")
-        scale = json.loads(api.ask("GET", SCALE)[1]) | {"spec": {"replicas": 0}}
-        assert api.ask("PUT", SCALE, scale)[0] == 200
-        api.apply("upgrade", chart, DEPLOY / "helm" / chart, "--reuse-values")
-        assert json.loads(api.ask("GET", SCALE)[1])["spec"]["replicas"] > 1
-        before["containers"][0]["env"].append({"name": "OCACHE_NODE_ID_UNIQUE", "value": "true"})
+        env = before["containers"][0]["env"]
+        at = env.index({"name": "OCACHE_SEEDS_COMPLETE", "value": "true"})
+        env.insert(at + 1, {"name": "OCACHE_NODE_ID_UNIQUE", "value": "true"})
     for flag in ("--reuse-values", "--reset-then-reuse-values"):
         after = api.apply("upgrade", chart, DEPLOY / "helm" / chart, flag)
         assert "runtimeClassName" not in after
@@ -210,8 +205,10 @@ def test_the_runtime_class_is_chosen_with_the_gpu_operator(api, released):
         api.apply("install", "limited", chart, deployer, alone, "--set=runtimeClassName=auto")
     assert "runtimeClassName" not in api.apply("install", "limited", chart, deployer, alone)
     api.apply("upgrade", "limited", chart, deployer, alone, "--set=runtimeClassName=nvidia")
-    api.apply("install", "older", released / "orbitkv", deployer)
-    assert "runtimeClassName" not in api.apply("upgrade", "older", chart, deployer)
+    # After an upgrade from 0.7.0, only the ConfigMap has that chart's default etcd.
+    api.apply("install", "older", released / "orbitkv", deployer, values=NAMED_ETCD)
+    upgraded = api.apply("upgrade", "older", chart, deployer, "--reset-values")
+    assert "runtimeClassName" not in upgraded
     config = json.loads(api.ask("GET", "/api/v1/namespaces/older/configmaps/cache")[1])["data"]
     assert config["ORBITKV_ETCD_ENDPOINTS"] == "http://etcd:2379", "it keeps the etcd that it had"
 

@@ -1,17 +1,14 @@
 """An upgrade keeps every value: from 0.8.0 node by node, and from earlier by a full stop."""
 
 import pytest
-from cluster import LONG_LEASE, all_joined, free_ports, start_together, stop_all
-from harness import wait_for
-from history import Replica, build_release, close_all, replicas
+from cluster import LONG_LEASE, all_joined, free_ports, start_together
+from history import Replica, build_last_release, close_all, replicas
 from netns import in_namespace, run
 from released_cluster import BEFORE, MISSED, RECORDED, archives, make_nodes
 from released_data import boot_id, unpack
 from test_lost_writes import booted
 from test_replication_operations import form
 from test_replication_recovery import read, values, wait_for_copies, write
-
-HEARTBEATS = "ocache_cluster_heartbeats_total"
 
 
 def check_start(nodes, factor, has_table):
@@ -51,31 +48,17 @@ def test_recorded_directories(tmp_path, commit, name, factor):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(3600)
-@pytest.mark.parametrize("has_seeds", [True, False])
-def test_an_empty_node_that_starts_first_costs_no_values(tmp_path, has_seeds):
-    """With seeds it meets the old nodes before they stop. Without, it founds a cluster."""
-    args = ("-replication-factor", "2", "-workers", "1")
-    old = replicas(tmp_path, 2, *args)
-    seeds = [node.gossip for node in old] if has_seeds else []
-    empty = Replica(tmp_path / "empty", "empty", free_ports(1)[0], seeds, *args)
-    nodes = [*old, empty]
+@in_namespace
+def test_an_empty_node_that_starts_first_costs_no_values(tmp_path):
+    """It has no seeds, so it founds a cluster. The directories of 0.7.0 have no member table."""
+    run("ip", "link", "set", "lo", "up")
+    old = make_nodes(unpack("d0ba52f7", "cluster-2", tmp_path), 2)
+    args = ("-replication-factor", "2", "-workers", "1", *LONG_LEASE)
+    empty = Replica(tmp_path / "empty", "empty", free_ports(1)[0], [], *args)
+    nodes, wanted = [*old, empty], BEFORE | MISSED
     try:
+        empty.start()
         for node in old:
-            node.program = build_release("0.7")
-        wanted = write(form(old)[0], values("old"))
-        if has_seeds:
-            empty.start(wait_ready=False)
-            wait_for(lambda: "0.7.0" in empty.readiness()[1]["reason"], 90, "the old release")
-            stop_all(old)
-            beats = empty.metrics()[HEARTBEATS]
-            wait_for(lambda: empty.metrics()[HEARTBEATS] > beats + 1, 90, "time to pass")
-            assert not empty.ready()
-        else:
-            stop_all(old)
-            empty.start()
-        for node in old:
-            node.program = None
             node.args += ["-seeds", ",".join(f"127.0.0.1:{n.gossip}" for n in nodes)]
         start_together(old)
         all_joined(nodes)
@@ -90,7 +73,7 @@ def test_an_empty_node_that_starts_first_costs_no_values(tmp_path, has_seeds):
 @pytest.mark.parametrize("factor", [1, 2])
 def test_a_rolling_upgrade_and_rollback(tmp_path, factor):
     nodes = replicas(tmp_path, 3, "-replication-factor", str(factor), "-workers", "1", *LONG_LEASE)
-    old = build_release("0.8")
+    old = build_last_release()
     try:
         for node in nodes:
             node.program = old

@@ -157,7 +157,9 @@ def test_the_charts_etcd_gives_a_cluster_that_outlasts_its_pod(ns, small):
 
 
 def test_an_upgrade_from_the_last_release(ns, small, released):
-    """Its chart's etcd had no credentials."""
+    def etcd():
+        return {pod: run for pod, run in ns.ready().items() if pod.startswith("orbitkv-etcd-")}
+
     ns.install("orbitkv", "--set", "etcd.enabled=true", **small, **released)
     ns.rolled_out(MANAGERS)
     b = Engine(ns, "node-b", released["tag"], "/run/orbitkv/manager.sock")
@@ -169,8 +171,11 @@ def test_an_upgrade_from_the_last_release(ns, small, released):
         ]
         try:
             assert_shared(b, c, b"before")
+            ns.rolled_out("deployment/orbitkv-etcd")
+            before = etcd()
             ns.upgrade("orbitkv", "image.tag=current")
             ns.rolled_out(MANAGERS)
+            assert etcd() == before, "a restart would empty it"
             assert_shared(b, c, b"after")
             assert_shared(c, b, b"back")
         finally:

@@ -9,7 +9,7 @@ import time
 import pytest
 from certs import Certificates
 from cli import Cli
-from pods import CHARTS, ROOT, Load, request, until
+from pods import ROOT, Load, request, until
 
 
 def steps(heading):
@@ -117,19 +117,11 @@ def test_turning_on_tls_in_a_rollout_stops_it_until_the_rollback(ns):
 @pytest.mark.parametrize("factor", [1, 2])
 def test_an_upgrade_from_the_last_release(ns, released, factor):
     ns.install("ocache", "--wait", replicationFactor=factor, **released)
-    # The pods of that release are ready before they are one cluster.
     for address in map(ns.address, ns.pods()):
-        until(lambda a=address: is_steady(a, factor), 240, "one cluster")
-    with Load(ns) as before, pytest.raises(AssertionError, match="cannot be replaced one by one"):
+        until(lambda a=address: is_steady(a, factor), 240, "three active members")
+    with Load(ns):
         ns.upgrade("ocache", "image.tag=current")
-    ns.kubectl("scale", "statefulset", "ocache", "--replicas=0")
-    until(lambda: not ns.pods(), 300, "all pods to stop")
-    options = "--reuse-values", "--set=image.tag=current", "--force-conflicts", "--wait"
-    ns.run("helm", "upgrade", "ocache", CHARTS / "ocache", *options)
-    after = Load(ns)
-    after.acknowledged = before.acknowledged
-    with after:
-        pass
+        ns.rolled_out()
     assert {pod["spec"]["containers"][0]["image"] for pod in ns.pods().values()} == {
         "ocache:current"
     }
