@@ -64,7 +64,7 @@ kind: StatefulSet
 metadata:
   name: ocache
   labels: {app.kubernetes.io/name: ocache}
-  # Nodes of 0.7.0 and earlier speak another protocol. Scale them to 0 before you apply this.
+  # The version of the protocol between nodes. The Helm chart of 0.8.0 reads it.
   annotations: {ocache/replication-protocol: "2"}
 spec:
   serviceName: ocache-nodes

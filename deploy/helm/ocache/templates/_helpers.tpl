@@ -41,20 +41,3 @@
 {{- end }}
 {{- toJson $all }}
 {{- end }}
-
-{{- /* Of (list $ STATEFULSET), which is empty before the first install. Nodes of 0.7.0 and earlier
-speak another protocol, so a rolling update would wait forever for the first new pod. */}}
-{{- define "ocache.checkUpgrade" -}}
-{{- $release := (first .).Release }}
-{{- $live := last . }}
-{{- $pods := max (dig "spec" "replicas" 0 $live) (dig "status" "replicas" 0 $live) }}
-{{- $clustered := and (gt $pods 0) (gt (max $pods (first .).Values.replicas) 1) }}
-{{- if and $clustered (not (dig "metadata" "annotations" "ocache/replication-protocol" "" $live)) }}
-{{- $kubectl := printf "kubectl --namespace %s" $release.Namespace }}
-{{- fail (join "\n" (list
-  "Nodes of 0.7.0 or earlier cannot be replaced one by one. Nothing was changed. Stop them all, which keeps their values:"
-  (printf "  %s scale statefulset %s --replicas=0" $kubectl $release.Name)
-  (printf "  %s wait --for=delete pod --selector app.kubernetes.io/name=ocache,app.kubernetes.io/instance=%s --timeout=5m" $kubectl $release.Name)
-  "Then repeat this helm upgrade, which starts them again. If Helm reports a conflict on .spec.replicas, add --force-conflicts.")) }}
-{{- end }}
-{{- end }}

@@ -4,12 +4,12 @@
 {{- if ne (len (uniq $used)) (len $used) }}
 {{- fail "ports.grpc, ports.http, ports.gossip and, if resp.enabled is set, ports.resp must differ" }}
 {{- end }}
-{{- include "ocache.checkUpgrade" (list . (lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name)) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ .Release.Name }}
   labels: {{ include "ocache.labels" . }}
+  # The chart of 0.8.0 refuses to replace a StatefulSet that lacks it, so a rollback needs it.
   annotations: {ocache/replication-protocol: "2"}
 spec:
   serviceName: {{ .Release.Name }}-nodes
