@@ -1,7 +1,7 @@
 store_sources = files(
   'log/expiry_time.c', 'log/files.c', 'log/live.c', 'log/moved.c', 'log/recover.c', 'log/recover_tail.c',
   'log/replaced.c', 'log/salvage.c', 'log/seglog_append.c', 'log/seglog_sync.c', 'log/segments.c', 'log/segscan.c',
-  'log/space.c', 'log/spares.c', 'log/valfile.c', 'log/vclock.c',
+  'log/space.c', 'log/spares.c', 'log/valfile.c', 'log/vclock.c', 'log/versions.c',
   'tier/tier.c', 'tier/tier_mem.c', 'tier/tier_table.c',
   'objects/absence.c', 'objects/admit.c', 'objects/checkpoint.c', 'objects/format.c', 'objects/load_limit.c',
   'objects/objects.c', 'objects/objects_clear.c', 'objects/objects_hot.c',

@@ -14,11 +14,8 @@
 /* The mark for expired values reaches past the end of the next interval, which renews it. */
 #define EXPIRY_AHEAD_S 20u
 /* On a disk that takes so long for so many updates in a row, no further key gets its own mark. */
-#define SLOW_NS      (200 * OC_NS_PER_MS)
+#define SLOW_NS      (100 * OC_NS_PER_MS)
 #define SLOW_UPDATES 3u
-/* Among other writers, a write can wait for three updates and a save of the time. Seven such syncs
- * would come close to a client's deadline of 10 s, so one update then marks every value. */
-#define STALL_NS (1250 * OC_NS_PER_MS)
 
 uint32_t oc_mark_key(struct oc_span key) {
     return oc_crc32c(0, key.p, key.len);
@@ -112,10 +109,7 @@ static bool is_stored(const struct oc_marks *m, uint32_t key, uint64_t from, uin
 bool oc_marks_note(struct oc_marks *m, const struct oc_replacement *r) {
     OC_CHECK(r->from >= OC_MARKS_ALL && m->count <= OC_MARKS_KEYS);
     m->newest = oc_max(m->newest, r->version);
-    if (m->stalls &&
-        (m->writing.from == OC_MARKS_ALL || !is_stored(m, r->key, r->from, r->expired_s))) {
-        widen(&m->range, OC_MARKS_ALL, r->version);
-    } else if (r->expired_s != 0) {
+    if (r->expired_s != 0) {
         need_expiry(m, r);
     } else {
         need_key(m, r);
@@ -124,7 +118,7 @@ bool oc_marks_note(struct oc_marks *m, const struct oc_replacement *r) {
         return true;
     }
     if (!is_stored(m, r->key, r->from, r->expired_s)) {
-        m->asked++;
+        m->asked = m->begun + 1;
         return false;
     }
     /* The replaced value is covered. If it is unsynced, so must be the one that it has replaced. */
@@ -168,46 +162,31 @@ static bool has_changed(const struct oc_marks *m) {
     return memcmp(&set, &m->writing, sizeof set) != 0;
 }
 
-void oc_marks_begin_update(struct oc_marks *m) {
-    if (m->stalls && oc_marks_are_awaited(m)) {
-        widen(&m->range, OC_MARKS_ALL, m->newest);
-    }
-    m->writing = needed(m);
-    m->taken = m->asked;
-    m->updating = true;
-}
-
-bool oc_marks_restart_update(struct oc_marks *m) {
-    OC_CHECK(m->updating);
-    if (!m->stalls || m->asked == m->taken || m->writing.from == OC_MARKS_ALL) {
+bool oc_marks_begin_update(struct oc_marks *m) {
+    OC_CHECK(!m->updating);
+    if (!oc_marks_are_awaited(m) && !has_changed(m)) {
         return false;
     }
-    /* The first slot may have given up some of the stored marks. */
-    m->stored = (struct oc_mark_set){0};
-    oc_marks_begin_update(m);
+    m->writing = needed(m);
+    m->begun++;
+    m->updating = true;
+    m->update_is_awaited = oc_marks_are_awaited(m);
     return true;
 }
 
 void oc_marks_end_update(struct oc_marks *m, bool ok, uint64_t began_ns, uint64_t now_ns) {
-    OC_CHECK(m->updating && m->served <= m->taken && m->taken <= m->asked);
+    OC_CHECK(m->updating && m->served < m->begun && m->asked <= m->begun + 1);
     m->updating = false;
-    if (m->taken > m->served) {
+    if (m->update_is_awaited) {
         m->slow_updates = now_ns - began_ns >= SLOW_NS ? m->slow_updates + 1 : 0;
         m->seen_ns = now_ns; /* a client that waits is not quiet */
     }
     if (ok) {
         m->stored = m->writing;
-        if (m->stored.from == OC_MARKS_ALL) {
-            m->taken = m->asked; /* it covers the writes that came meanwhile too */
-        }
-        m->served = m->taken;
+        m->served = m->begun;
     } else {
         m->stored = (struct oc_mark_set){0};
     }
-}
-
-void oc_marks_note_sync(struct oc_marks *m, uint64_t took_ns) {
-    m->stalls = took_ns >= STALL_NS;
 }
 
 static void end_interval(struct oc_marks *m, uint64_t durable_version, uint32_t time_s) {

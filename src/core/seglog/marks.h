@@ -1,7 +1,7 @@
 /* Replace marks: which stored values may have been replaced by a write that is not durable yet.
  *
  * CLOCK holds them before such a write is acknowledged, and a start after a power loss drops the
- * values that they cover. A write that needs a new mark waits for two syncs, so only a few keys get
+ * values that they cover. A write that needs a new mark waits for a sync, so only a few keys get
  * marks of their own. Further ones share a mark for a range of versions.
  * Not thread-safe. Zero is a state without marks. */
 #ifndef OC_CORE_SEGLOG_MARKS_H
@@ -51,14 +51,13 @@ struct oc_marks {
     } expiry;
     uint64_t newest;
 
-    struct oc_mark_set stored;  /* both slots of CLOCK had it when the last update ended */
+    struct oc_mark_set stored;  /* CLOCK had it twice when the last update ended */
     struct oc_mark_set writing; /* every write of CLOCK since the last update began has it */
-    bool updating;
-    /* Writes that had to wait: so far, when the last update began, and as covered by `stored`. */
-    uint64_t asked, taken, served;
+    bool updating, update_is_awaited;
+    /* Numbers of updates: the last that has begun, that has succeeded, and that a write needs. */
+    uint64_t begun, served, asked;
     uint64_t asked_before; /* when this interval began */
     unsigned slow_updates; /* in a row */
-    bool stalls;           /* the last write of CLOCK took very long */
     uint64_t seen, seen_ns, interval_ns;
 };
 
@@ -69,7 +68,8 @@ bool oc_mark_set_is_empty(const struct oc_mark_set *set);
 bool oc_mark_set_covers(const struct oc_mark_set *set, uint32_t key, uint64_t version,
                         uint32_t expires_at_s);
 
-/* True: the write can be acknowledged. False: only once `served` has reached `asked`. */
+/* True: the write can be acknowledged. False: only once `served` has reached its ticket, which is
+ * the present value of `asked`. */
 bool oc_marks_note(struct oc_marks *m, const struct oc_replacement *r);
 /* Some write waits for an update. */
 bool oc_marks_are_awaited(const struct oc_marks *m);
@@ -77,15 +77,10 @@ bool oc_marks_are_awaited(const struct oc_marks *m);
 bool oc_marks_cover_all(const struct oc_marks *m);
 void oc_marks_keep_all(struct oc_marks *m, uint64_t version);
 
-/* An update writes m->writing into both slots of CLOCK. One at a time. */
-void oc_marks_begin_update(struct oc_marks *m);
-/* After the first slot. True: the disk has begun to stall while writes wait for the next update, so
- * this one now covers them too, and must write both slots again. */
-bool oc_marks_restart_update(struct oc_marks *m);
+/* Before every write of CLOCK, whatever its purpose, so that a write waits for at most the running
+ * sync and one more. True: it is an update, and must store m->writing twice. One at a time. */
+bool oc_marks_begin_update(struct oc_marks *m);
 void oc_marks_end_update(struct oc_marks *m, bool ok, uint64_t began_ns, uint64_t now_ns);
-
-/* After each write of CLOCK, with or without an update. */
-void oc_marks_note_sync(struct oc_marks *m, uint64_t took_ns);
 
 /* Gives up marks whose writes are durable. `time_s` is the time of expiry. True: update CLOCK. */
 bool oc_marks_tick(struct oc_marks *m, uint64_t durable_version, uint64_t now_ns, uint32_t time_s);

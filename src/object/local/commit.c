@@ -23,11 +23,12 @@ struct oc_svc_commit {
     struct oc_batch batch;
     struct oc_list writes; /* struct oc_svc_write.link, those of the batch */
     struct oc_svc_task task;
-    /* Unconfirmed writes: those that `confirm_task` is for, and those that wait for the next. */
+    /* Unconfirmed writes: those that `confirm_task` is for, and those that wait for a later one. */
     struct oc_list confirming, unconfirmed;
     struct oc_svc_task confirm_task;
     struct oc_timer confirm_timer; /* runs with the task */
     bool confirm_runs;
+    uint64_t confirm_ticket;
     int confirm_result;
 };
 
@@ -208,16 +209,22 @@ static struct oc_svc_commit *confirmer_of(struct oc_job *job) {
 static void run_confirm(struct oc_job *job) {
     struct oc_svc_commit *c = confirmer_of(job);
 
-    c->confirm_result = oc_objects_confirm(c->w->svc->cfg.objects);
+    c->confirm_result = oc_objects_confirm(c->w->svc->cfg.objects, c->confirm_ticket);
 }
 
 static void confirm_done(struct oc_job *job);
 
+static uint64_t next_ticket(struct oc_svc_commit *c) {
+    return OC_CONTAINER(c->unconfirmed.next, struct oc_svc_write, link)->write.ticket;
+}
+
+/* One ticket at a time, so that no write waits for the sync of a later one. */
 static void confirm_next(struct oc_svc_commit *c) {
     if (c->confirm_runs || oc_list_empty(&c->unconfirmed)) {
         return;
     }
-    while (!oc_list_empty(&c->unconfirmed)) {
+    c->confirm_ticket = next_ticket(c);
+    while (!oc_list_empty(&c->unconfirmed) && next_ticket(c) <= c->confirm_ticket) {
         oc_list_push_back(&c->confirming, oc_list_pop_front(&c->unconfirmed));
     }
     c->confirm_runs = true;

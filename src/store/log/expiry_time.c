@@ -191,5 +191,5 @@ void oc_time_correct(struct oc_seglog *log) {
         step_back(log, &now);
     }
     (void)oc_vclock_write_both(log, log->clock_marked); /* or with the next tick */
-    pthread_mutex_unlock(&log->clock_mu);
+    oc_vclock_unlock(log);
 }

@@ -1,5 +1,5 @@
 /* Replace marks (I41). A write whose loss could bring back an older value is acknowledged only
- * after both slots of CLOCK have a mark that covers that value. So a start can trust whichever of
+ * after two pages of CLOCK have a mark that covers that value. So a start can trust whichever of
  * them is intact. */
 #include "base/minmax.h"
 #include "store/log/seglog.h"
@@ -55,55 +55,59 @@ bool oc_replaced_note(struct oc_seglog *log, struct oc_replacement w) {
     return stored;
 }
 
-/* clock_mu held. */
-static int update(struct oc_seglog *log, struct oc_log_pos durable) {
-    struct oc_replaced *r = &log->replaced;
-    uint64_t began_ns = oc_clock_now(log->cfg.clock).mono_ns;
+bool oc_replaced_begin_update(struct oc_seglog *log) {
+    lock(&log->replaced);
+    bool updates = oc_marks_begin_update(&log->replaced.marks);
 
-    lock(r);
-    oc_marks_begin_update(&r->marks);
-    unlock(r);
-    int rc = oc_vclock_write_one(log, durable);
-
-    lock(r);
-    bool restarts = oc_marks_restart_update(&r->marks);
-
-    unlock(r);
-    if (rc == 0) {
-        rc = restarts ? oc_vclock_write_both(log, durable) : oc_vclock_write_one(log, durable);
-    }
-    lock(r);
-    oc_marks_end_update(&r->marks, rc == 0, began_ns, oc_clock_now(log->cfg.clock).mono_ns);
-    unlock(r);
-    oc_n_add(&r->updates, 1);
-    return rc;
+    unlock(&log->replaced);
+    return updates;
 }
 
-int oc_replaced_confirm(struct oc_seglog *log) {
+void oc_replaced_end_update(struct oc_seglog *log, bool ok, uint64_t began_ns) {
     struct oc_replaced *r = &log->replaced;
-    int rc = 0;
+
+    lock(r);
+    oc_marks_end_update(&r->marks, ok, began_ns, oc_clock_now(log->cfg.clock).mono_ns);
+    oc_n_add(&r->updates, 1);
+    pthread_cond_broadcast(&r->progress);
+    unlock(r);
+}
+
+void oc_vclock_unlock(struct oc_seglog *log) {
+    pthread_mutex_unlock(&log->clock_mu);
+    lock(&log->replaced);
+    pthread_cond_broadcast(&log->replaced.progress);
+    unlock(&log->replaced);
+}
+
+uint64_t oc_replaced_ticket(struct oc_seglog *log) {
+    lock(&log->replaced);
+    uint64_t ticket = log->replaced.marks.asked;
+
+    unlock(&log->replaced);
+    return ticket;
+}
+
+int oc_replaced_confirm(struct oc_seglog *log, uint64_t ticket) {
+    struct oc_replaced *r = &log->replaced;
 
     if (atomic_load(&r->stopping)) {
         return oc_seglog_sync(log, NULL);
     }
     lock(r);
-    uint64_t asked = r->marks.asked;
+    /* In the queue of clock_mu, it would also wait for the writes after the one that serves it. */
+    while (r->marks.served < ticket && pthread_mutex_trylock(&log->clock_mu) != 0) {
+        pthread_cond_wait(&r->progress, &r->mu);
+    }
+    bool served = r->marks.served >= ticket;
 
     unlock(r);
-    pthread_mutex_lock(&log->clock_mu);
-    if (r->marks.served < asked) { /* it changes only under both locks */
-        rc = update(log, log->clock_marked);
+    if (!served) {
+        (void)oc_vclock_write_one(log, log->clock_marked); /* `served` has the result */
+        served = r->marks.served >= ticket;                /* it changes only under both locks */
+        oc_vclock_unlock(log);
     }
-    pthread_mutex_unlock(&log->clock_mu);
-    return rc == 0 ? 0 : OC_E_UNAVAILABLE;
-}
-
-void oc_replaced_note_sync(struct oc_seglog *log, uint64_t began_ns) {
-    uint64_t took_ns = oc_clock_now(log->cfg.clock).mono_ns - began_ns;
-
-    lock(&log->replaced);
-    oc_marks_note_sync(&log->replaced.marks, took_ns);
-    unlock(&log->replaced);
+    return served ? 0 : OC_E_UNAVAILABLE;
 }
 
 /* After a failure, the next write of CLOCK has the change. */
@@ -112,9 +116,7 @@ static void give_up_marks(struct oc_seglog *log) {
     struct oc_log_pos durable = log->durable;
     pthread_mutex_unlock(&log->append_mu);
 
-    pthread_mutex_lock(&log->clock_mu);
-    (void)update(log, durable);
-    pthread_mutex_unlock(&log->clock_mu);
+    (void)oc_vclock_mark_twice(log, durable);
 }
 
 void oc_replaced_tick(struct oc_seglog *log) {

@@ -10,7 +10,8 @@
 struct oc_seglog;
 
 struct oc_replaced {
-    pthread_mutex_t mu; /* a leaf */
+    pthread_mutex_t mu;      /* a leaf */
+    pthread_cond_t progress; /* an update has ended, or clock_mu is free */
     struct oc_marks marks;
     /* While oc_marks_cover_all holds, writers take no lock and only raise `newest`. */
     _Atomic bool all;
@@ -31,11 +32,13 @@ bool oc_replaced_covers_all(struct oc_seglog *log);
 /* Call it in the critical section that publishes the write, so that no later write of the key can
  * pass it. False: the write is acknowledged only after oc_replaced_confirm. */
 bool oc_replaced_note(struct oc_seglog *log, struct oc_replacement r);
-/* Makes the writes that were noted so far safe to acknowledge, or returns OC_E_UNAVAILABLE. BLOCKS.
- */
-int oc_replaced_confirm(struct oc_seglog *log);
-/* A write of CLOCK that began at that time has ended. */
-void oc_replaced_note_sync(struct oc_seglog *log, uint64_t began_ns);
+/* It stands for the writes that were noted so far. Tickets never decrease. */
+uint64_t oc_replaced_ticket(struct oc_seglog *log);
+/* Makes the writes of the ticket safe to acknowledge, or returns OC_E_UNAVAILABLE. BLOCKS. */
+int oc_replaced_confirm(struct oc_seglog *log, uint64_t ticket);
+/* clock_mu held. As oc_marks_begin_update and oc_marks_end_update. */
+bool oc_replaced_begin_update(struct oc_seglog *log);
+void oc_replaced_end_update(struct oc_seglog *log, bool ok, uint64_t began_ns);
 /* By one thread at a time. BLOCKS. */
 void oc_replaced_tick(struct oc_seglog *log);
 /* Gives up the marks now if all their writes are durable. BLOCKS. */

@@ -387,7 +387,7 @@ struct oc_seglog {
     /* From this version on, a record with an expiry has an odd version exactly if its detail is
      * OC_EXPIRY_DEFAULT. So that detail needs no new format. */
     _Atomic uint64_t odd_from;
-    pthread_mutex_t clock_mu;
+    pthread_mutex_t clock_mu; /* released only by oc_vclock_unlock */
     /* -- under clock_mu -- */
     struct oc_file *clock_file;
     uint64_t clock_sequence;
@@ -396,6 +396,7 @@ struct oc_seglog {
     uint64_t clock_at_ns;           /* when that was tried */
     struct oc_log_pos clock_marked; /* CLOCK says that this much is durable */
     bool clock_safe;                /* a power loss would take no acknowledged write */
+    bool clock_uneven;              /* only the newer slot has the present marks */
     bool clock_detailed;            /* the directory has OC_FORMAT_DETAILED */
     uint32_t clock_damage;          /* a digest of the last damage that was reported */
 
@@ -582,7 +583,7 @@ void oc_salvage_close(struct oc_seglog *log);
 int oc_salvage_rewrite(struct oc_seglog *log, struct oc_handle *h, uint64_t from, uint64_t end,
                        bool whole, struct oc_error *err);
 
-/* ---- versions and CLOCK (vclock.c) ---- */
+/* ---- versions and CLOCK (versions.c, vclock.c) ---- */
 /* Go on behind everything ever given, and make the first ceiling durable. BLOCKS. */
 int oc_vclock_open(struct oc_seglog *log, uint64_t newest_version, struct oc_error *err);
 /* The log is durable, and so is every write from now on before it is acknowledged. BLOCKS. */
@@ -602,10 +603,16 @@ void oc_vclock_note_damage(struct oc_seglog *log, uint64_t segment, uint64_t off
  * the unsynced end of the log, and else none. `newest` is the newest version found. Returns a
  * version that none of the store's exceeds. */
 uint64_t oc_vclock_lost_marks(struct oc_seglog *log, uint64_t newest, struct oc_mark_set *ret);
+/* Releases clock_mu, and wakes those who wait in oc_replaced_confirm (replaced.c). */
+void oc_vclock_unlock(struct oc_seglog *log);
 /* clock_mu held. Writes the older slot of CLOCK. */
 int oc_vclock_write_one(struct oc_seglog *log, struct oc_log_pos durable);
 /* clock_mu held. As oc_vclock_mark_twice. */
 int oc_vclock_write_both(struct oc_seglog *log, struct oc_log_pos durable);
+/* Make a ceiling durable that was chosen before clock_mu was taken: a greater one may be there by
+ * now, and versions up to it given out. Likewise, but not each time, how far the log is `durable`.
+ * BLOCKS. */
+int oc_vclock_renew(struct oc_seglog *log, uint64_t ceiling, struct oc_log_pos durable);
 /* `clean`: let the next start go on without a gap. BLOCKS. */
 void oc_vclock_close(struct oc_seglog *log, bool clean);
 /* append_mu held. OC_E_UNAVAILABLE: the ceiling cannot be raised. */

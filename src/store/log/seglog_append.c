@@ -45,6 +45,7 @@ static void log_mutexes(struct oc_seglog *log) {
     pthread_mutex_init(&log->salvage.mu, NULL);
     pthread_mutex_init(&log->clock_mu, NULL);
     pthread_mutex_init(&log->replaced.mu, NULL);
+    pthread_cond_init(&log->replaced.progress, NULL);
     pthread_mutex_init(&log->time.mu, NULL);
     pthread_mutex_init(&log->val_mu, NULL);
     pthread_mutex_init(&log->unlink_mu, NULL);
@@ -137,6 +138,7 @@ void oc_seglog_done(struct oc_seglog *log) {
     pthread_mutex_destroy(&log->sync_mu);
     pthread_mutex_destroy(&log->clock_mu);
     pthread_mutex_destroy(&log->replaced.mu);
+    pthread_cond_destroy(&log->replaced.progress);
     pthread_mutex_destroy(&log->time.mu);
     pthread_mutex_destroy(&log->val_mu);
     pthread_mutex_destroy(&log->unlink_mu);

@@ -8,7 +8,8 @@
  * the tick, a few seconds after the last sync at the latest.
  *
  * Last come the newest stamp, the version of the newest put, and what tells the next start whether
- * writes may have been lost: among that the replace marks (replaced.c). */
+ * writes may have been lost: among that the replace marks (replaced.c). A write that changes them
+ * also puts a copy into a page after the two slots, so that one sync stores them twice. */
 #include <string.h>
 
 #include "base/check.h"
@@ -33,6 +34,7 @@
 #define EXPIRED_MAGIC  UINT64_C(0x31505845434f) /* "OCEXP1" */
 #define KEYS_MAGIC     UINT64_C(0x3159454b434f) /* "OCKEY1" */
 #define STEPS_MAGIC    UINT64_C(0x31505453434f) /* "OCSTP1" */
+#define COPY_MAGIC     UINT64_C(0x31595043434f) /* "OCCPY1" */
 #define EARLIER_MAGIC  UINT64_C(0x31534b4d434f) /* "OCMKS1": what 0.8 writes at KEYS_AT */
 
 struct time_slot {
@@ -100,6 +102,16 @@ struct keys_slot {
 };
 static_assert(sizeof(struct keys_slot) == 168, "disk layout");
 
+struct copy_slot { /* of the marks, in a page of its own */
+    uint64_t magic;
+    uint64_t sequence;
+    uint64_t version; /* as at REPLACED_AT */
+    struct oc_mark_set marks;
+    uint32_t zero;
+    uint32_t crc;
+};
+static_assert(sizeof(struct copy_slot) == 176, "disk layout");
+
 struct steps_slot { /* written only once there is a step */
     uint64_t magic;
     uint64_t sequence;
@@ -117,7 +129,8 @@ static_assert(sizeof(struct steps_slot) == 136, "disk layout");
 #define KEYS_AT     (EXPIRED_AT + sizeof(struct version_slot))
 #define STEPS_AT    512u
 #define WRITE_BYTES (STEPS_AT + sizeof(struct steps_slot))
-#define FILE_BYTES  (OC_CLOCK_STRIDE + WRITE_BYTES)
+#define COPY_AT     (UINT64_C(2) * OC_CLOCK_STRIDE)
+#define FILE_BYTES  (OC_CLOCK_STRIDE + COPY_AT + sizeof(struct copy_slot))
 static_assert(KEYS_AT + sizeof(struct keys_slot) <= STEPS_AT, "the marks lie in the first sector");
 
 static void encode_run(struct oc_seglog *log, uint64_t sequence, uint8_t *to) {
@@ -140,11 +153,10 @@ static void encode_version(uint64_t magic, uint64_t sequence, uint64_t version, 
     memcpy(to, &v, sizeof v);
 }
 
-static void encode_marks(struct oc_seglog *log, uint64_t sequence, uint8_t *slot) {
-    struct keys_slot k = {.magic = KEYS_MAGIC, .sequence = sequence};
+static void encode_marks(const struct copy_slot *c, uint8_t *slot) {
+    struct keys_slot k = {.magic = KEYS_MAGIC, .sequence = c->sequence, .marks = c->marks};
 
-    encode_version(REPLACED_MAGIC, sequence, oc_replaced_for_clock(log, &k.marks),
-                   slot + REPLACED_AT);
+    encode_version(REPLACED_MAGIC, c->sequence, c->version, slot + REPLACED_AT);
     k.crc = oc_crc32c(0, &k, offsetof(struct keys_slot, crc));
     memcpy(slot + KEYS_AT, &k, sizeof k);
 }
@@ -165,6 +177,34 @@ static void encode_steps(struct oc_seglog *log, uint64_t sequence, uint64_t time
     }
 }
 
+/* Adds the marks to the slot, and makes it durable. A failed copy fails only their update. */
+static int store_slot(struct oc_seglog *log, uint64_t sequence, uint8_t *slot,
+                      struct oc_error *err) {
+    struct copy_slot copy = {.magic = COPY_MAGIC, .sequence = sequence};
+    struct iovec slot_iov = {slot, WRITE_BYTES}, copy_iov = {&copy, sizeof copy};
+    uint64_t at = oc_clock_slot_offset(sequence);
+    bool updates = oc_replaced_begin_update(log), copied = true;
+
+    copy.version = oc_replaced_for_clock(log, &copy.marks);
+    copy.crc = oc_crc32c(0, &copy, offsetof(struct copy_slot, crc));
+    encode_marks(&copy, slot);
+    int rc = log->disk->pwritev(log->clock_file, &slot_iov, 1, at, err);
+
+    if (rc == 0 && updates && copy.version != 0 &&
+        log->disk->pwritev(log->clock_file, &copy_iov, 1, at + COPY_AT, NULL) != 0) {
+        oc_n_add(&log->n.write_failures, 1);
+        copied = false;
+    }
+    if (rc == 0) {
+        rc = log->disk->sync(log->clock_file, err);
+    }
+    if (updates) {
+        oc_replaced_end_update(log, rc == 0 && copied, log->clock_at_ns);
+    }
+    log->clock_uneven = updates && rc == 0 && copied;
+    return rc;
+}
+
 /* clock_mu held. Makes `ceiling` durable, and that the log is so up to `durable`. */
 static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_pos durable,
                        struct oc_error *err) {
@@ -183,7 +223,6 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
                           .segment = oc_id_short(mark.segment)};
     struct cut_slot c = {.magic = CUT_MAGIC, .version = oc_n_get(&log->cut_off)};
     uint64_t newest_put = atomic_load(&log->newest_put);
-    struct iovec iov = {bytes, sizeof bytes};
 
     oc_clock_slot_encode(bytes, &slot);
     t.crc = oc_crc32c(0, &t, offsetof(struct time_slot, crc));
@@ -197,15 +236,11 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
     encode_run(log, slot.sequence, bytes + RUN_AT);
     encode_version(ODD_MAGIC, slot.sequence, oc_n_get(&log->odd_from), bytes + ODD_AT);
     encode_version(PUT_MAGIC, slot.sequence, newest_put, bytes + PUT_AT);
-    encode_marks(log, slot.sequence, bytes);
     encode_steps(log, slot.sequence, time_us, bytes);
     log->clock_at_ns = now.mono_ns;
-    int rc = log->disk->pwritev(log->clock_file, &iov, 1, oc_clock_slot_offset(slot.sequence), err);
+    int rc = store_slot(log, slot.sequence, bytes, err);
+
     if (rc == 0) {
-        rc = log->disk->sync(log->clock_file, err);
-    }
-    if (rc == 0) {
-        oc_replaced_note_sync(log, now.mono_ns);
         log->clock_sequence = slot.sequence;
         log->clock_ceiling = ceiling;
         log->clock_marked = mark;
@@ -231,21 +266,18 @@ int oc_vclock_write_both(struct oc_seglog *log, struct oc_log_pos durable) {
     return rc == 0 ? oc_vclock_write_one(log, durable) : rc;
 }
 
-/* Make a ceiling durable that was chosen before the lock was taken: a greater one may be there by
- * now, and versions up to it given out. Likewise, but not each time, how far the log is `durable`.
- */
-static int renew_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_pos durable) {
+int oc_vclock_renew(struct oc_seglog *log, uint64_t ceiling, struct oc_log_pos durable) {
     uint64_t now_ns = oc_clock_now(log->cfg.clock).mono_ns;
     int rc = 0;
 
     pthread_mutex_lock(&log->clock_mu);
     bool unmarked = oc_log_pos_compare(durable, log->clock_marked) > 0;
-    if (atomic_exchange(&log->clock_due, false) || ceiling > log->clock_ceiling ||
-        (unmarked && now_ns >= log->clock_at_ns + MARK_EVERY)) {
+    if (atomic_exchange(&log->clock_due, false) || log->clock_uneven ||
+        ceiling > log->clock_ceiling || (unmarked && now_ns >= log->clock_at_ns + MARK_EVERY)) {
         rc = write_clock(log, ceiling > log->clock_ceiling ? ceiling : log->clock_ceiling, durable,
                          NULL);
     }
-    pthread_mutex_unlock(&log->clock_mu);
+    oc_vclock_unlock(log);
     if (rc != 0) {
         oc_n_add(&log->n.write_failures, 1);
     }
@@ -413,6 +445,23 @@ static bool is_same_boot(const struct oc_seglog *log, const struct run_slot *r) 
     return memcmp(r->boot_id, log->boot_id, sizeof r->boot_id) == 0;
 }
 
+/* The copy of the marks of the last write, if its slot has lost them; otherwise zeros. */
+static struct copy_slot read_copy(struct oc_span file) {
+    uint64_t newest = oc_max(read_time(file).sequence, read_run(file).sequence);
+    struct copy_slot c;
+    struct keys_slot k;
+
+    read_newest(file, COPY_MAGIC, COPY_AT, &c, sizeof c);
+    read_newest(file, KEYS_MAGIC, KEYS_AT, &k, sizeof k);
+    /* It is two writes ahead if one slot is damaged, and the next write has stored only its copy.
+     */
+    if (c.sequence <= k.sequence || c.sequence < newest || c.sequence > newest + 2 ||
+        c.marks.count > OC_MARKS_KEYS) {
+        return (struct copy_slot){0};
+    }
+    return c;
+}
+
 /* As oc_replaced_for_clock. Where an earlier release wrote CLOCK, any unsynced write may have been
  * an overwrite. Format 1 shows a clean stop only by a ceiling that is not ahead of the time. */
 static uint64_t read_replace_mark(struct oc_span file, uint64_t ceiling) {
@@ -432,7 +481,7 @@ static uint64_t read_replace_mark(struct oc_span file, uint64_t ceiling) {
     return (r.flags & RUN_SAFE) != 0 ? 0 : 1;
 }
 
-static struct oc_mark_set read_marks(struct oc_span file, uint64_t ceiling) {
+static struct oc_mark_set read_slot_marks(struct oc_span file, uint64_t ceiling) {
     uint64_t newest = oc_max(read_time(file).sequence, read_run(file).sequence);
     struct keys_slot k;
 
@@ -449,6 +498,14 @@ static struct oc_mark_set read_marks(struct oc_span file, uint64_t ceiling) {
     return k.marks;
 }
 
+static struct oc_mark_set read_marks(struct oc_span file, uint64_t ceiling) {
+    struct oc_mark_set marks = read_slot_marks(file, ceiling);
+    struct copy_slot c = read_copy(file);
+
+    /* An earlier release may have used the copy's sequence again, and then has marked all. */
+    return c.sequence != 0 && marks.from != OC_MARKS_ALL ? c.marks : marks;
+}
+
 uint64_t oc_vclock_lost_marks(struct oc_seglog *log, uint64_t newest, struct oc_mark_set *ret) {
     uint8_t bytes[FILE_BYTES];
     struct oc_span file = read_file(log->disk, bytes);
@@ -457,10 +514,10 @@ uint64_t oc_vclock_lost_marks(struct oc_seglog *log, uint64_t newest, struct oc_
 
     (void)oc_clock_decode(file, &slot); /* without it, only the log has versions */
     bool is_new = newest == 0 && file.len == 0;
+    uint64_t reached = oc_max(read_replace_mark(file, slot.ceiling), read_copy(file).version);
 
     /* A volume can also lose its unsynced writes without a reboot, when it is detached. */
-    if (is_new ||
-        (is_same_boot(log, &r) && read_replace_mark(file, slot.ceiling) <= oc_max(newest, 1))) {
+    if (is_new || (is_same_boot(log, &r) && reached <= oc_max(newest, 1))) {
         *ret = (struct oc_mark_set){0};
     } else {
         *ret = read_marks(file, slot.ceiling);
@@ -573,6 +630,12 @@ static int read_clock(struct oc_seglog *log, uint64_t newest_version, struct oc_
     /* An earlier release may have removed the newest put. Only the ceiling is sure to cover it. */
     oc_n_raise(&log->newest_put, read_version(file, PUT_MAGIC, PUT_AT, slot.ceiling));
     log->clock_sequence = oc_max(slot.sequence, read_time(file).sequence);
+    if (log->clock_sequence == 0) {
+        struct copy_slot c; /* it must not look newer than the writes to come */
+
+        read_newest(file, COPY_MAGIC, COPY_AT, &c, sizeof c);
+        log->clock_sequence = c.sequence;
+    }
     oc_hlc_resume(&log->hlc, slot.ceiling);
     return 0;
 }
@@ -620,7 +683,7 @@ int oc_vclock_open(struct oc_seglog *log, uint64_t newest_version, struct oc_err
         log->found_files = atomic_load(&log->next_file);
         rc = write_first_ceiling(log, now.wall_ns, err);
     }
-    pthread_mutex_unlock(&log->clock_mu);
+    oc_vclock_unlock(log);
     /* CLOCK may be new, or the last process may have died just after it renamed a checkpoint.
      * Reclaim relies on that one, so a power loss must not bring back the one before. */
     if (rc == 0 && !OC_PLANT(LOST_RENAME)) {
@@ -637,7 +700,7 @@ int oc_vclock_set_safe(struct oc_seglog *log) {
         log->clock_safe = true;
         rc = oc_vclock_write_one(log, log->clock_marked);
     }
-    pthread_mutex_unlock(&log->clock_mu);
+    oc_vclock_unlock(log);
     return rc;
 }
 
@@ -655,68 +718,15 @@ void oc_vclock_close(struct oc_seglog *log, bool clean) {
         log->clock_safe = log->clock_safe || oc_log_pos_compare(log->durable, log->end) >= 0;
         /* Failing leaves the higher ceiling: the next start only skips some versions. */
         (void)write_clock(log, log->hlc.last, log->durable, NULL);
-        pthread_mutex_unlock(&log->clock_mu);
+        oc_vclock_unlock(log);
     }
     log->disk->close(OC_TAKE(log->clock_file));
-}
-
-int oc_vclock_next(struct oc_seglog *log, uint64_t *ret) {
-    int rc = oc_hlc_next(&log->hlc, log->now.wall_ns, ret);
-
-    if (rc != OC_AGAIN) {
-        return rc;
-    }
-    uint64_t ceiling = oc_hlc_new_ceiling(&log->hlc, log->now.wall_ns);
-
-    if (renew_clock(log, ceiling, log->durable) != 0) {
-        return OC_E_UNAVAILABLE;
-    }
-    oc_hlc_raise(&log->hlc, ceiling);
-    rc = oc_hlc_next(&log->hlc, log->now.wall_ns, ret);
-    return OC_COUNT(rc == 0) ? 0 : OC_E_INTERNAL;
-}
-
-/* What the version of a record with an expiry says about its TTL. */
-struct ttl_source {
-    bool recorded; /* false for a record of an earlier release */
-    bool by_default;
-};
-
-/* Format 2 has no field for this, so from odd_from on it is the version's lowest bit. */
-static struct ttl_source decode_ttl_source(struct oc_seglog *log, uint64_t version) {
-    uint64_t from = oc_n_get(&log->odd_from);
-
-    if (from == 0 || version < from) {
-        return (struct ttl_source){.recorded = false};
-    }
-    return (struct ttl_source){.recorded = true, .by_default = version % 2 == 1};
-}
-
-int oc_vclock_next_expiring(struct oc_seglog *log, bool by_default, uint64_t *ret) {
-    int rc = oc_vclock_next(log, ret);
-
-    while (rc == 0) {
-        struct ttl_source source = decode_ttl_source(log, *ret);
-
-        if (!source.recorded || source.by_default == by_default) {
-            break;
-        }
-        rc = oc_vclock_next(log, ret); /* it adds 1, except after a new ceiling */
-    }
-    return rc;
-}
-
-uint16_t oc_vclock_detail(struct oc_seglog *log, uint64_t version, uint32_t at_s, uint16_t stored) {
-    if (at_s != 0 && decode_ttl_source(log, version).by_default) {
-        return OC_EXPIRY_DEFAULT;
-    }
-    return stored;
 }
 
 int oc_vclock_persist(struct oc_seglog *log) {
     pthread_mutex_lock(&log->clock_mu);
     int rc = oc_vclock_write_one(log, log->clock_marked);
-    pthread_mutex_unlock(&log->clock_mu);
+    oc_vclock_unlock(log);
     return rc;
 }
 
@@ -725,41 +735,20 @@ int oc_vclock_keep_newest_put(struct oc_seglog *log, uint64_t through) {
 
     pthread_mutex_lock(&log->clock_mu);
     bool kept = newest > through || newest <= log->clock_put;
-    pthread_mutex_unlock(&log->clock_mu);
+    oc_vclock_unlock(log);
     return kept ? 0 : oc_vclock_persist(log);
 }
 
 int oc_vclock_mark_twice(struct oc_seglog *log, struct oc_log_pos durable) {
     pthread_mutex_lock(&log->clock_mu);
     int rc = oc_vclock_write_both(log, durable);
-    pthread_mutex_unlock(&log->clock_mu);
+    oc_vclock_unlock(log);
     return rc;
 }
 
 int oc_vclock_set_detailed(struct oc_seglog *log) {
     pthread_mutex_lock(&log->clock_mu);
     log->clock_detailed = true;
-    pthread_mutex_unlock(&log->clock_mu);
+    oc_vclock_unlock(log);
     return oc_vclock_mark_twice(log, (struct oc_log_pos){0, 0}); /* the mark stays */
-}
-
-void oc_vclock_tick(struct oc_seglog *log) {
-    struct oc_now now = oc_clock_now(log->cfg.clock);
-
-    pthread_mutex_lock(&log->append_mu);
-    /* The next start takes file ids from the ceiling on, so it must stay above these too. The
-     * newest version of a store that was never written must stay 0. */
-    if (atomic_load(&log->next_file) > log->found_files && !OC_PLANT(FILE_ID_AGAIN)) {
-        oc_hlc_see(&log->hlc, atomic_load(&log->next_file));
-    }
-    bool wanted = oc_hlc_wants_ceiling(&log->hlc, now.wall_ns);
-    uint64_t ceiling = wanted ? oc_hlc_new_ceiling(&log->hlc, now.wall_ns) : 0;
-    struct oc_log_pos durable = log->durable;
-    pthread_mutex_unlock(&log->append_mu);
-    if (renew_clock(log, ceiling, durable) != 0 || !wanted) {
-        return; /* a failure: tried again by the next tick, or when needed */
-    }
-    pthread_mutex_lock(&log->append_mu);
-    oc_hlc_raise(&log->hlc, ceiling);
-    pthread_mutex_unlock(&log->append_mu);
 }

@@ -202,6 +202,7 @@ struct oc_write {
     uint64_t version, seq;
     bool superseded;  /* after commit: not admitted; result is 0, and what beat it is published */
     bool unconfirmed; /* after oc_objects_try_commit: see there */
+    uint64_t ticket;  /* of an unconfirmed write */
     /* internal: */
     bool evicts; /* a deletion whose entry the guard remembers */
     uint32_t segment, value_crc;
@@ -234,9 +235,10 @@ void oc_batch_add(struct oc_batch *b, struct oc_write *w);
 size_t oc_objects_commit(struct oc_objects *s, struct oc_batch *b);
 /* The same for an event loop: it waits for no sync. False: the batch needs one first, and is left
  * to oc_objects_commit. A write that comes back `unconfirmed` is readable, but may be acknowledged
- * only after a later oc_objects_confirm has returned 0; if that fails, its outcome is unknown. */
+ * only after a later oc_objects_confirm with its ticket, or a greater one, has returned 0; if that
+ * fails, its outcome is unknown. */
 bool oc_objects_try_commit(struct oc_objects *s, struct oc_batch *b);
-int oc_objects_confirm(struct oc_objects *s); /* BLOCKS */
+int oc_objects_confirm(struct oc_objects *s, uint64_t ticket); /* BLOCKS */
 /* The two halves, so that the simulator can interleave writers between them. Unlike commit,
  * publish does not wait for another batch: a write that is beaten by one in flight gets OC_AGAIN.
  */
@@ -453,7 +455,7 @@ struct oc_objects_stats {
     uint64_t
         outdated; /* values that the start dropped, because lost writes may have replaced them */
     uint64_t clock_corrections; /* steps back that moved the expiry of values */
-    uint64_t mark_updates;      /* changes of the replace marks, each of two syncs */
+    uint64_t mark_updates;      /* changes of the replace marks */
 };
 void oc_objects_stats(struct oc_objects *s, struct oc_objects_stats *ret);
 /* For tests: are the live bytes of every segment what a walk of the index says? Nothing else may

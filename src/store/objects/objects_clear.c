@@ -239,7 +239,7 @@ int oc_load_drop_marked(struct oc_objects *s, struct oc_error *err) {
         pthread_mutex_lock(&log->clock_mu);
         log->replaced.lost = (struct oc_mark_set){0};
         rc = oc_vclock_write_both(log, log->clock_marked);
-        pthread_mutex_unlock(&log->clock_mu);
+        oc_vclock_unlock(log);
     }
     return rc == 0 ? 0
                    : oc_error_set(err, rc,

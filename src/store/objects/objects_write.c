@@ -695,7 +695,10 @@ static bool publish(struct oc_objects *s, struct oc_batch *b, bool wait) {
             }
         }
         w->unconfirmed = w->result == 0 && (w->unconfirmed || (stopping && !w->evicts));
-        unconfirmed = unconfirmed || w->unconfirmed;
+        if (w->unconfirmed) {
+            w->ticket = oc_replaced_ticket(&s->log);
+            unconfirmed = true;
+        }
     }
     return unconfirmed;
 }
@@ -718,13 +721,13 @@ static size_t end_batch(struct oc_batch *b) {
     return failed;
 }
 
-int oc_objects_confirm(struct oc_objects *s) {
-    return oc_replaced_confirm(&s->log);
+int oc_objects_confirm(struct oc_objects *s, uint64_t ticket) {
+    return oc_replaced_confirm(&s->log, ticket);
 }
 
 static size_t publish_confirmed(struct oc_objects *s, struct oc_batch *b, bool wait) {
     if (publish(s, b, wait)) {
-        int rc = oc_objects_confirm(s);
+        int rc = oc_objects_confirm(s, oc_replaced_ticket(&s->log));
 
         oc_list_each (l, &b->writes) {
             struct oc_write *w = write_of(l);

@@ -9,8 +9,7 @@
 #include "rig.h"
 #include "store/objects/store.h"
 
-#define LARGE  600000u
-#define DAY_NS (86400 * OC_NS_PER_S)
+#define LARGE 600000u
 
 static uint8_t boot;
 
@@ -219,63 +218,151 @@ static void test_a_slow_disk_gives_few_keys_their_own_marks(void **state) {
     rig_done(&r);
 }
 
-static void overwrite_for_a_minute(struct rig *r) {
-    for (int second = 0; second < 60; second++) {
-        put_many(r, "old", 20, 0);
-        assert_int_equal(oc_seglog_sync(&r->s->log, NULL), 0);
-        rig_pass_ms(r, 1000);
-        put_many(r, "old", 1, 0);
-        oc_objects_tick(r->s);
-    }
-}
-
-static void test_a_disk_that_stalls_marks_all_values_once_until_it_recovers(void **state) {
-    struct rig r;
-
-    (void)state;
-    for (unsigned recovers = 0; recovers < 2; recovers++) {
-        open_with_old_values(&r);
-        synced_rig = &r;
-        r.sync = slow_sync;
-        sync_ms = 3000;
-        rig_reopen(&r, true);
-        overwrite_for_a_minute(&r);
-        assert_int_equal(rig_stats(&r).mark_updates, 1);
-        sync_ms = recovers ? 0 : sync_ms;
-        overwrite_for_a_minute(&r);
-        assert_int_equal(reboot(&r).keys, recovers ? 980 : 0);
-        rig_done(&r);
-    }
-}
-
-static unsigned stalled_syncs;
-
-/* Another writer overwrites a key during each. */
-static int stalled_sync(struct oc_file *f, struct oc_error *err) {
-    if (sync_ms > 0) {
-        struct oc_seglog *log = &synced_rig->s->log;
-        struct oc_replacement other = {
-            .version = oc_n_get(&log->last_written), .from = OC_MARKS_ALL, .key = ++stalled_syncs};
-
-        assert_false(oc_replaced_note(log, other));
-    }
-    return slow_sync(f, err);
-}
-
-static void test_an_update_that_meets_a_stall_serves_the_writes_behind_it(void **state) {
+static void test_a_disk_that_stays_slow_delays_only_the_first_overwrites(void **state) {
     struct rig r;
 
     (void)state;
     open_with_old_values(&r);
     synced_rig = &r;
-    r.sync = stalled_sync;
-    sync_ms = 0;
-    rig_reopen(&r, true);
+    r.sync = slow_sync;
     sync_ms = 3000;
+    rig_reopen(&r, true);
+    put_many(&r, "old", 20, 0);
+    assert_int_equal(rig_stats(&r).mark_updates, 4); /* three keys, and then all */
+    for (int second = 0; second < 120; second++) {
+        rig_pass_ms(&r, 1000);
+        put_many(&r, "old", 1, 0);
+        oc_objects_tick(r.s);
+        uint64_t wall_ns = r.wall_ns;
+
+        put_many(&r, "old", 20, 0);
+        assert_int_equal(r.wall_ns, wall_ns); /* no sync */
+    }
+    assert_int_equal(reboot(&r).keys, 980);
+    rig_done(&r);
+}
+
+static unsigned busy_syncs, busy_writers;
+static uint64_t tickets[8];
+
+/* Another writer overwrites a key during each of the first syncs. */
+static int busy_sync(struct oc_file *f, struct oc_error *err) {
+    struct oc_seglog *log = &synced_rig->s->log;
+
+    if (busy_syncs < busy_writers) {
+        struct oc_replacement other = {
+            .version = oc_n_get(&log->last_written), .from = OC_MARKS_ALL, .key = busy_syncs};
+
+        assert_false(oc_replaced_note(log, other));
+        tickets[busy_syncs] = oc_replaced_ticket(log);
+    }
+    busy_syncs++;
+    return slow_sync(f, err);
+}
+
+static void open_busy(struct rig *r, unsigned writers) {
+    open_with_old_values(r);
+    synced_rig = r;
+    r->sync = busy_sync;
+    sync_ms = busy_writers = 0;
+    rig_reopen(r, true);
+    busy_syncs = 0;
+    busy_writers = writers;
+}
+
+static void test_one_slow_sync_puts_no_other_value_in_doubt(void **state) {
+    struct rig r;
+
+    (void)state;
+    open_busy(&r, 1);
+    sync_ms = 4000;
     put_many(&r, "old", 1, 0);
-    assert_int_equal(oc_objects_confirm(r.s), 0);
-    assert_int_equal(stalled_syncs, 3);
-    assert_int_equal(reboot(&r).keys, 0);
+    sync_ms = 0;
+    assert_int_equal(oc_objects_confirm(r.s, tickets[0]), 0);
+    put_many(&r, "old", 20, 0);
+    assert_int_equal(reboot(&r).keys, 980);
+    rig_done(&r);
+}
+
+/* The running sync is for another write's mark, or saves the time. */
+static void test_a_write_waits_for_the_running_sync_and_one_more(void **state) {
+    struct rig r;
+
+    (void)state;
+    for (int saves_time = 0; saves_time < 2; saves_time++) {
+        open_busy(&r, 3);
+        if (saves_time) {
+            assert_int_equal(oc_vclock_persist(&r.s->log), 0);
+        } else {
+            put_many(&r, "old", 1, 0);
+        }
+        assert_int_equal(busy_syncs, 1);
+        assert_int_equal(oc_objects_confirm(r.s, tickets[0]), 0);
+        assert_int_equal(busy_syncs, 2);
+        /* Any write of CLOCK serves a ticket, and its holder then does not need clock_mu. */
+        assert_int_equal(oc_vclock_persist(&r.s->log), 0);
+        pthread_mutex_lock(&r.s->log.clock_mu);
+        assert_int_equal(oc_objects_confirm(r.s, tickets[1]), 0);
+        oc_vclock_unlock(&r.s->log);
+        assert_int_equal(busy_syncs, 3);
+        assert_int_equal(oc_objects_confirm(r.s, tickets[2]), 0);
+        assert_int_equal(busy_syncs, 4);
+        rig_done(&r);
+    }
+}
+
+static void lose_clock_page(struct rig *r, unsigned page) {
+    static const uint8_t zeros[OC_CLOCK_STRIDE];
+    char path[512];
+
+    rig_path(r, "CLOCK", path);
+    FILE *f = fopen(path, "r+");
+
+    assert_non_null(f);
+    assert_int_equal(pwrite(fileno(f), zeros, sizeof zeros, page * OC_CLOCK_STRIDE), sizeof zeros);
+    assert_int_equal(fclose(f), 0);
+}
+
+/* After one or two marks, with or without a tick, and with or without a reboot. */
+static void test_a_mark_outlasts_the_loss_of_any_page_of_the_clock_file(void **state) {
+    struct rig r;
+
+    (void)state;
+    for (unsigned i = 0; i < 4 * 8; i++) {
+        unsigned page = i / 8, keys = 1 + i % 2;
+
+        open_with_old_values(&r);
+        uint64_t synced = oc_seglog_end_pos(&r.s->log).offset;
+
+        put_many(&r, "old", keys, 0);
+        if ((i & 2) != 0) {
+            oc_objects_tick(r.s);
+        }
+        lose_clock_page(&r, page);
+        lose_writes(&r, synced, (i & 4) != 0);
+        assert_int_equal(rig_stats(&r).keys, 1000 - keys);
+        rig_done(&r);
+    }
+}
+
+/* The copies of the earlier marks are still in the file. */
+static void test_marks_count_after_the_loss_of_both_slots(void **state) {
+    struct rig r;
+
+    (void)state;
+    open_with_old_values(&r);
+    put_many(&r, "old", 10, 0);
+    rig_close(&r, true);
+    lose_clock_page(&r, 0);
+    lose_clock_page(&r, 1);
+    rig_open(&r);
+    assert_int_equal(rig_put(&r, "a", 1, 10), 0);
+    uint64_t synced = sync_and_rest(&r);
+
+    assert_int_equal(rig_put(&r, "a", 2, 10), 0);
+    lose_clock_page(&r, r.s->log.clock_sequence % 2);
+    lose_writes(&r, synced, true);
+    rig_expect_missing(&r, "a");
     rig_done(&r);
 }
 
@@ -314,10 +401,11 @@ static void test_an_event_loop_commits_without_a_sync(void **state) {
         assert_int_equal(w[i].unconfirmed, i != 1 && i != 4);
     }
     assert_int_equal(syncs_left, 100);
+    syncs_left = 0;
+    assert_int_equal(oc_objects_confirm(r.s, w[0].ticket), OC_E_UNAVAILABLE);
     syncs_left = 1;
-    assert_int_equal(oc_objects_confirm(r.s), OC_E_UNAVAILABLE);
-    syncs_left = 2;
-    assert_int_equal(oc_objects_confirm(r.s), 0);
+    assert_int_equal(oc_objects_confirm(r.s, w[0].ticket), 0);
+    assert_int_equal(oc_objects_confirm(r.s, w[3].ticket), 0);
     syncs_left = 100;
     rig_done(&r);
 }
@@ -539,213 +627,6 @@ static void test_a_damaged_record_drops_older_values_unless_its_key_is_known(voi
     }
 }
 
-static uint32_t expiry_s(struct rig *r, const char *key) {
-    struct oc_object obj;
-
-    assert_int_equal(oc_objects_find(r->s, oc_span_str(key), &obj), 0);
-    return obj.expires_at_s;
-}
-
-static void test_many_steps_back_keep_the_time_that_values_have_left(void **state) {
-    char key[16];
-    struct rig r;
-
-    (void)state;
-    init(&r);
-    rig_open(&r);
-    for (uint32_t i = 0; i < 3 * OC_STEPS_MAX; i++) {
-        (void)snprintf(key, sizeof key, "k%u", i);
-        assert_int_equal(rig_put_ttl(&r, key, i, 10, oc_objects_time_s(r.s) + 100000), 0);
-        r.wall_ns -= 3 * OC_NS_PER_S;
-        oc_objects_tick(r.s);
-        rig_pass_ms(&r, 60000);
-    }
-    rig_reopen(&r, false);
-    for (uint32_t i = 0; i < 3 * OC_STEPS_MAX; i++) {
-        uint32_t steps = 3 * OC_STEPS_MAX - i, exact_s = 100000 - 60 * steps;
-
-        (void)snprintf(key, sizeof key, "k%u", i);
-        /* Merged steps cost a value at most as much again as those after its write. */
-        assert_in_range(expiry_s(&r, key) - oc_objects_time_s(r.s), exact_s - 3 * steps, exact_s);
-    }
-    rig_done(&r);
-}
-
-static void test_a_corrected_clock_revives_nothing_and_is_followed(void **state) {
-    struct rig r;
-
-    (void)state;
-    for (int running = 0; running < 2; running++) {
-        init(&r);
-        rig_open(&r);
-        uint32_t now_s = oc_objects_time_s(r.s);
-
-        assert_int_equal(rig_put(&r, "plain", 1, 10), 0);
-        assert_int_equal(rig_put_ttl(&r, "expired", 2, 10, now_s + 100), 0);
-        r.wall_ns += DAY_NS;
-        oc_objects_tick(r.s);
-        rig_expect_missing(&r, "expired");
-        assert_int_equal(rig_put_ttl(&r, "late", 3, 10, oc_objects_time_s(r.s) + 5), 0);
-        assert_int_equal(oc_vclock_persist(&r.s->log), 0);
-        r.wall_ns -= DAY_NS;
-        if (running) {
-            oc_objects_tick(r.s);
-        } else {
-            rig_reopen(&r, true);
-        }
-        assert_int_equal(rig_stats(&r).clock_corrections, 1);
-        assert_int_equal(rig_put_ttl(&r, "right", 4, 10, now_s + 50), 0);
-        for (int start = 0; start < 3; start++) {
-            assert_int_equal(oc_objects_time_s(r.s), now_s);
-            rig_expect(&r, "plain", 1, 10);
-            rig_expect(&r, "right", 4, 10);
-            rig_expect_missing(&r, "expired");
-            assert_int_equal(expiry_s(&r, "late"), now_s + 5);
-            assert_int_equal(expiry_s(&r, "right"), now_s + 50);
-            rig_reopen(&r, start == 1);
-        }
-        rig_pass_ms(&r, 5000);
-        rig_expect_missing(&r, "late");
-        rig_done(&r);
-    }
-}
-
-static void test_a_crash_and_a_clock_far_behind_revive_no_expired_value(void **state) {
-    struct rig r;
-
-    (void)state;
-    init(&r);
-    rig_open(&r);
-    uint32_t now_s = oc_objects_time_s(r.s);
-
-    assert_int_equal(rig_put_ttl(&r, "short", 1, 10, now_s + 10), 0);
-    assert_int_equal(rig_put_ttl(&r, "long", 2, 10, now_s + 1000), 0);
-    rig_pass_ms(&r, 20000);
-    rig_expect_missing(&r, "short");
-    r.wall_ns -= 60 * OC_NS_PER_S;
-    for (int start = 0; start < 2; start++) {
-        rig_reopen(&r, false);
-        rig_expect_missing(&r, "short");
-        assert_in_range(expiry_s(&r, "long") - oc_objects_time_s(r.s), 980 - OC_HLC_AHEAD_S, 980);
-    }
-    rig_done(&r);
-}
-
-/* The crash comes before the tick has seen the value expire, and after an earlier step or none. */
-static void test_a_crash_and_a_clock_a_little_behind_revive_no_expired_value(void **state) {
-    static const uint32_t behind_s[] = {0, 3, 5, 10, 25, 40};
-    struct rig r;
-
-    (void)state;
-    for (size_t i = 0; i < 4 * OC_ARRAY_LEN(behind_s); i++) {
-        uint32_t error_s = behind_s[i / 4];
-
-        init(&r);
-        r.wall_ns -= r.wall_ns % OC_NS_PER_S;
-        rig_open(&r);
-        uint32_t now_s = oc_objects_time_s(r.s);
-
-        assert_int_equal(rig_put_ttl(&r, "short", 1, 10, now_s + 25), 0);
-        assert_int_equal(rig_put_ttl(&r, "long", 2, 10, now_s + 1025), 0);
-        if (i % 2 == 1) {
-            r.wall_ns -= 7 * OC_NS_PER_S;
-        }
-        for (int ticks = 0; ticks < 250; ticks++) {
-            oc_objects_tick(r.s);
-            rig_pass_ms(&r, 100);
-        }
-        rig_expect_missing(&r, "short");
-        rig_close(&r, false);
-        r.wall_ns -= error_s * OC_NS_PER_S;
-        boot = i % 4 < 2 ? 1 : 2;
-        rig_open(&r);
-        rig_expect_missing(&r, "short");
-        assert_in_range(expiry_s(&r, "long") - oc_objects_time_s(r.s), 1000 - error_s, 1000);
-        rig_done(&r);
-    }
-}
-
-static bool syncs_fail;
-
-static int failing_sync(struct oc_file *f, struct oc_error *err) {
-    return syncs_fail ? OC_E_UNAVAILABLE : synced_rig->disk->sync(f, err);
-}
-
-static void test_a_torn_record_of_a_step_costs_no_more_than_the_step(void **state) {
-    char path[512];
-    struct rig r;
-
-    (void)state;
-    for (int earlier_steps = 0; earlier_steps < 2; earlier_steps++) {
-        init(&r);
-        r.wall_ns -= r.wall_ns % OC_NS_PER_S;
-        synced_rig = &r;
-        r.sync = failing_sync;
-        rig_open(&r);
-        assert_int_equal(rig_put_ttl(&r, "old", 1, 10, oc_objects_time_s(r.s) + 1000), 0);
-        if (earlier_steps > 0) {
-            r.wall_ns -= 100 * OC_NS_PER_S;
-            oc_objects_tick(r.s);
-        }
-        assert_int_equal(rig_put_ttl(&r, "new", 2, 10, oc_objects_time_s(r.s) + 1000), 0);
-        r.wall_ns -= 5 * OC_NS_PER_S;
-        syncs_fail = true; /* so only one slot is written */
-        oc_time_correct(&r.s->log);
-        uint64_t slot = oc_clock_slot_offset(r.s->log.clock_sequence + 1);
-
-        rig_close(&r, false);
-        syncs_fail = false;
-        rig_path(&r, "CLOCK", path);
-        rig_flip(path, slot + 512, 1); /* its second sector has the steps */
-        rig_open(&r);
-        assert_in_range(expiry_s(&r, "old") - oc_objects_time_s(r.s), 995, 1000);
-        assert_in_range(expiry_s(&r, "new") - oc_objects_time_s(r.s), 995, 1000);
-        rig_done(&r);
-    }
-}
-
-static void test_the_time_is_saved_only_while_values_expire(void **state) {
-    struct rig r;
-
-    (void)state;
-    init(&r);
-    rig_open(&r);
-    uint32_t now_s = oc_objects_time_s(r.s);
-
-    assert_int_equal(rig_put_ttl(&r, "a", 1, 10, now_s + 10), 0);
-    assert_int_equal(rig_put_ttl(&r, "same slot as 5", 1, 10, now_s + 5 + OC_EXPIRY_SLOTS), 0);
-    assert_int_equal(rig_put_ttl(&r, "same slot as 15", 1, 10, now_s + 15 + OC_EXPIRY_SLOTS), 0);
-    uint64_t writes = r.s->log.clock_sequence;
-
-    for (int ticks = 0; ticks < 200; ticks++) {
-        oc_objects_tick(r.s);
-        rig_pass_ms(&r, 100);
-    }
-    assert_int_equal(r.s->log.clock_sequence - writes, 2); /* at 9 and at 10 s */
-    rig_done(&r);
-}
-
-static void test_a_small_step_back_is_made_up_for_within_a_minute(void **state) {
-    struct rig r;
-
-    (void)state;
-    init(&r);
-    rig_open(&r);
-    uint64_t last_ms = oc_objects_time_ms(r.s);
-
-    assert_int_equal(rig_put_ttl(&r, "a", 1, 10, oc_objects_time_s(r.s) + 100), 0);
-    r.wall_ns -= 490 * OC_NS_PER_MS;
-    for (int i = 0; i < 60; i++) {
-        oc_objects_tick(r.s);
-        rig_pass_ms(&r, 1000);
-        assert_true(oc_objects_time_ms(r.s) >= last_ms + 990);
-        last_ms = oc_objects_time_ms(r.s);
-    }
-    assert_int_equal(last_ms, r.wall_ns / OC_NS_PER_MS);
-    rig_expect(&r, "a", 1, 10);
-    rig_done(&r);
-}
-
 static void test_departed_keys_are_exact_until_the_table_is_full(void **state) {
     const uint64_t odd = UINT64_C(0x9e3779b97f4a7c15), many = OC_DEPARTED_SLOTS_MAX;
     struct oc_departed d = {0};
@@ -773,8 +654,11 @@ int main(void) {
         cmocka_unit_test(test_overwrites_of_unsynced_values_cost_no_older_one),
         cmocka_unit_test(test_refills_revive_no_expired_value_under_a_clock_that_is_behind),
         cmocka_unit_test(test_a_slow_disk_gives_few_keys_their_own_marks),
-        cmocka_unit_test(test_a_disk_that_stalls_marks_all_values_once_until_it_recovers),
-        cmocka_unit_test(test_an_update_that_meets_a_stall_serves_the_writes_behind_it),
+        cmocka_unit_test(test_one_slow_sync_puts_no_other_value_in_doubt),
+        cmocka_unit_test(test_a_disk_that_stays_slow_delays_only_the_first_overwrites),
+        cmocka_unit_test(test_a_write_waits_for_the_running_sync_and_one_more),
+        cmocka_unit_test(test_a_mark_outlasts_the_loss_of_any_page_of_the_clock_file),
+        cmocka_unit_test(test_marks_count_after_the_loss_of_both_slots),
         cmocka_unit_test(test_an_event_loop_commits_without_a_sync),
         cmocka_unit_test(test_a_start_that_fails_leaves_the_marks_to_the_next),
         cmocka_unit_test(test_after_the_sync_for_a_stop_a_power_loss_costs_nothing),
@@ -785,13 +669,6 @@ int main(void) {
         cmocka_unit_test(test_a_full_store_of_new_keys_keeps_its_values),
         cmocka_unit_test(test_a_write_of_a_key_that_was_just_evicted_sets_the_mark),
         cmocka_unit_test(test_a_damaged_record_drops_older_values_unless_its_key_is_known),
-        cmocka_unit_test(test_many_steps_back_keep_the_time_that_values_have_left),
-        cmocka_unit_test(test_a_corrected_clock_revives_nothing_and_is_followed),
-        cmocka_unit_test(test_a_crash_and_a_clock_far_behind_revive_no_expired_value),
-        cmocka_unit_test(test_a_crash_and_a_clock_a_little_behind_revive_no_expired_value),
-        cmocka_unit_test(test_a_torn_record_of_a_step_costs_no_more_than_the_step),
-        cmocka_unit_test(test_the_time_is_saved_only_while_values_expire),
-        cmocka_unit_test(test_a_small_step_back_is_made_up_for_within_a_minute),
         cmocka_unit_test(test_departed_keys_are_exact_until_the_table_is_full),
     };
 

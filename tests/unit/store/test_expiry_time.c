@@ -1,0 +1,248 @@
+/* Expiry under a wall clock that steps back, while the store runs or between two starts. */
+#include <stdio.h>
+#include <string.h>
+
+#include "core/seglog/hlc.h"
+#include "rig.h"
+#include "store/objects/store.h"
+
+#define DAY_NS (86400 * OC_NS_PER_S)
+
+static uint8_t boot;
+
+static void boot_id(void *ctx, uint8_t ret[16]) {
+    (void)ctx;
+    memset(ret, boot, 16);
+}
+
+static void with_boot_id(struct oc_disk *disk) {
+    disk->boot_id = boot_id;
+}
+
+static void init(struct rig *r) {
+    rig_init(r);
+    r->change = with_boot_id;
+    boot = 1;
+}
+
+static uint32_t expiry_s(struct rig *r, const char *key) {
+    struct oc_object obj;
+
+    assert_int_equal(oc_objects_find(r->s, oc_span_str(key), &obj), 0);
+    return obj.expires_at_s;
+}
+
+static void test_many_steps_back_keep_the_time_that_values_have_left(void **state) {
+    char key[16];
+    struct rig r;
+
+    (void)state;
+    init(&r);
+    rig_open(&r);
+    for (uint32_t i = 0; i < 3 * OC_STEPS_MAX; i++) {
+        (void)snprintf(key, sizeof key, "k%u", i);
+        assert_int_equal(rig_put_ttl(&r, key, i, 10, oc_objects_time_s(r.s) + 100000), 0);
+        r.wall_ns -= 3 * OC_NS_PER_S;
+        oc_objects_tick(r.s);
+        rig_pass_ms(&r, 60000);
+    }
+    rig_reopen(&r, false);
+    for (uint32_t i = 0; i < 3 * OC_STEPS_MAX; i++) {
+        uint32_t steps = 3 * OC_STEPS_MAX - i, exact_s = 100000 - 60 * steps;
+
+        (void)snprintf(key, sizeof key, "k%u", i);
+        /* Merged steps cost a value at most as much again as those after its write. */
+        assert_in_range(expiry_s(&r, key) - oc_objects_time_s(r.s), exact_s - 3 * steps, exact_s);
+    }
+    rig_done(&r);
+}
+
+static void test_a_corrected_clock_revives_nothing_and_is_followed(void **state) {
+    struct rig r;
+
+    (void)state;
+    for (int running = 0; running < 2; running++) {
+        init(&r);
+        rig_open(&r);
+        uint32_t now_s = oc_objects_time_s(r.s);
+
+        assert_int_equal(rig_put(&r, "plain", 1, 10), 0);
+        assert_int_equal(rig_put_ttl(&r, "expired", 2, 10, now_s + 100), 0);
+        r.wall_ns += DAY_NS;
+        oc_objects_tick(r.s);
+        rig_expect_missing(&r, "expired");
+        assert_int_equal(rig_put_ttl(&r, "late", 3, 10, oc_objects_time_s(r.s) + 5), 0);
+        assert_int_equal(oc_vclock_persist(&r.s->log), 0);
+        r.wall_ns -= DAY_NS;
+        if (running) {
+            oc_objects_tick(r.s);
+        } else {
+            rig_reopen(&r, true);
+        }
+        assert_int_equal(rig_stats(&r).clock_corrections, 1);
+        assert_int_equal(rig_put_ttl(&r, "right", 4, 10, now_s + 50), 0);
+        for (int start = 0; start < 3; start++) {
+            assert_int_equal(oc_objects_time_s(r.s), now_s);
+            rig_expect(&r, "plain", 1, 10);
+            rig_expect(&r, "right", 4, 10);
+            rig_expect_missing(&r, "expired");
+            assert_int_equal(expiry_s(&r, "late"), now_s + 5);
+            assert_int_equal(expiry_s(&r, "right"), now_s + 50);
+            rig_reopen(&r, start == 1);
+        }
+        rig_pass_ms(&r, 5000);
+        rig_expect_missing(&r, "late");
+        rig_done(&r);
+    }
+}
+
+static void test_a_crash_and_a_clock_far_behind_revive_no_expired_value(void **state) {
+    struct rig r;
+
+    (void)state;
+    init(&r);
+    rig_open(&r);
+    uint32_t now_s = oc_objects_time_s(r.s);
+
+    assert_int_equal(rig_put_ttl(&r, "short", 1, 10, now_s + 10), 0);
+    assert_int_equal(rig_put_ttl(&r, "long", 2, 10, now_s + 1000), 0);
+    rig_pass_ms(&r, 20000);
+    rig_expect_missing(&r, "short");
+    r.wall_ns -= 60 * OC_NS_PER_S;
+    for (int start = 0; start < 2; start++) {
+        rig_reopen(&r, false);
+        rig_expect_missing(&r, "short");
+        assert_in_range(expiry_s(&r, "long") - oc_objects_time_s(r.s), 980 - OC_HLC_AHEAD_S, 980);
+    }
+    rig_done(&r);
+}
+
+/* The crash comes before the tick has seen the value expire, and after an earlier step or none. */
+static void test_a_crash_and_a_clock_a_little_behind_revive_no_expired_value(void **state) {
+    static const uint32_t behind_s[] = {0, 3, 5, 10, 25, 40};
+    struct rig r;
+
+    (void)state;
+    for (size_t i = 0; i < 4 * OC_ARRAY_LEN(behind_s); i++) {
+        uint32_t error_s = behind_s[i / 4];
+
+        init(&r);
+        r.wall_ns -= r.wall_ns % OC_NS_PER_S;
+        rig_open(&r);
+        uint32_t now_s = oc_objects_time_s(r.s);
+
+        assert_int_equal(rig_put_ttl(&r, "short", 1, 10, now_s + 25), 0);
+        assert_int_equal(rig_put_ttl(&r, "long", 2, 10, now_s + 1025), 0);
+        if (i % 2 == 1) {
+            r.wall_ns -= 7 * OC_NS_PER_S;
+        }
+        for (int ticks = 0; ticks < 250; ticks++) {
+            oc_objects_tick(r.s);
+            rig_pass_ms(&r, 100);
+        }
+        rig_expect_missing(&r, "short");
+        rig_close(&r, false);
+        r.wall_ns -= error_s * OC_NS_PER_S;
+        boot = i % 4 < 2 ? 1 : 2;
+        rig_open(&r);
+        rig_expect_missing(&r, "short");
+        assert_in_range(expiry_s(&r, "long") - oc_objects_time_s(r.s), 1000 - error_s, 1000);
+        rig_done(&r);
+    }
+}
+
+static struct rig *synced_rig;
+static bool syncs_fail;
+
+static int failing_sync(struct oc_file *f, struct oc_error *err) {
+    return syncs_fail ? OC_E_UNAVAILABLE : synced_rig->disk->sync(f, err);
+}
+
+static void test_a_torn_record_of_a_step_costs_no_more_than_the_step(void **state) {
+    char path[512];
+    struct rig r;
+
+    (void)state;
+    for (int earlier_steps = 0; earlier_steps < 2; earlier_steps++) {
+        init(&r);
+        r.wall_ns -= r.wall_ns % OC_NS_PER_S;
+        synced_rig = &r;
+        r.sync = failing_sync;
+        rig_open(&r);
+        assert_int_equal(rig_put_ttl(&r, "old", 1, 10, oc_objects_time_s(r.s) + 1000), 0);
+        if (earlier_steps > 0) {
+            r.wall_ns -= 100 * OC_NS_PER_S;
+            oc_objects_tick(r.s);
+        }
+        assert_int_equal(rig_put_ttl(&r, "new", 2, 10, oc_objects_time_s(r.s) + 1000), 0);
+        r.wall_ns -= 5 * OC_NS_PER_S;
+        syncs_fail = true; /* so only one slot is written */
+        oc_time_correct(&r.s->log);
+        uint64_t slot = oc_clock_slot_offset(r.s->log.clock_sequence + 1);
+
+        rig_close(&r, false);
+        syncs_fail = false;
+        rig_path(&r, "CLOCK", path);
+        rig_flip(path, slot + 512, 1); /* its second sector has the steps */
+        rig_open(&r);
+        assert_in_range(expiry_s(&r, "old") - oc_objects_time_s(r.s), 995, 1000);
+        assert_in_range(expiry_s(&r, "new") - oc_objects_time_s(r.s), 995, 1000);
+        rig_done(&r);
+    }
+}
+
+static void test_the_time_is_saved_only_while_values_expire(void **state) {
+    struct rig r;
+
+    (void)state;
+    init(&r);
+    rig_open(&r);
+    uint32_t now_s = oc_objects_time_s(r.s);
+
+    assert_int_equal(rig_put_ttl(&r, "a", 1, 10, now_s + 10), 0);
+    assert_int_equal(rig_put_ttl(&r, "same slot as 5", 1, 10, now_s + 5 + OC_EXPIRY_SLOTS), 0);
+    assert_int_equal(rig_put_ttl(&r, "same slot as 15", 1, 10, now_s + 15 + OC_EXPIRY_SLOTS), 0);
+    uint64_t writes = r.s->log.clock_sequence;
+
+    for (int ticks = 0; ticks < 200; ticks++) {
+        oc_objects_tick(r.s);
+        rig_pass_ms(&r, 100);
+    }
+    assert_int_equal(r.s->log.clock_sequence - writes, 2); /* at 9 and at 10 s */
+    rig_done(&r);
+}
+
+static void test_a_small_step_back_is_made_up_for_within_a_minute(void **state) {
+    struct rig r;
+
+    (void)state;
+    init(&r);
+    rig_open(&r);
+    uint64_t last_ms = oc_objects_time_ms(r.s);
+
+    assert_int_equal(rig_put_ttl(&r, "a", 1, 10, oc_objects_time_s(r.s) + 100), 0);
+    r.wall_ns -= 490 * OC_NS_PER_MS;
+    for (int i = 0; i < 60; i++) {
+        oc_objects_tick(r.s);
+        rig_pass_ms(&r, 1000);
+        assert_true(oc_objects_time_ms(r.s) >= last_ms + 990);
+        last_ms = oc_objects_time_ms(r.s);
+    }
+    assert_int_equal(last_ms, r.wall_ns / OC_NS_PER_MS);
+    rig_expect(&r, "a", 1, 10);
+    rig_done(&r);
+}
+
+int main(void) {
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_many_steps_back_keep_the_time_that_values_have_left),
+        cmocka_unit_test(test_a_corrected_clock_revives_nothing_and_is_followed),
+        cmocka_unit_test(test_a_crash_and_a_clock_far_behind_revive_no_expired_value),
+        cmocka_unit_test(test_a_crash_and_a_clock_a_little_behind_revive_no_expired_value),
+        cmocka_unit_test(test_a_torn_record_of_a_step_costs_no_more_than_the_step),
+        cmocka_unit_test(test_the_time_is_saved_only_while_values_expire),
+        cmocka_unit_test(test_a_small_step_back_is_made_up_for_within_a_minute),
+    };
+
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
