@@ -4,8 +4,10 @@
  * - After a larger one, the time follows the wall clock, and older values expire earlier by as
  *   much.
  * A start continues from the time in CLOCK, which the tick saves every second while values expire.
- * So only a crash and a clock that is behind by less than two such intervals can show an expired
- * value again. It never shows one that was removed, because that waits for a durable time. */
+ * If its clock is behind that time, it also removes the values that may have expired after the
+ * save. So only a crash and a clock that is behind by less than two such intervals can show an
+ * expired value again. It never shows one that was removed, because that waits for a durable time.
+ */
 #include "base/minmax.h"
 #include "core/seglog/expiry.h"
 #include "core/seglog/hlc.h"
@@ -134,26 +136,40 @@ static void show_steps(struct oc_expiry_time *t) {
 }
 
 /* A process that died may have seen values expire after the time that it saved. A wall clock that
- * is provably behind would show those again, so the time skips ahead. It skips no more than the
- * clock's error, by which a value may expire early. */
-static uint64_t skipped_us(const struct oc_now *now, uint64_t saved_us, uint64_t latest_s) {
-    uint64_t behind_us = oc_excess(saved_us, now->wall_ns / OC_NS_PER_US);
+ * is provably behind would show those again. Returns up to when that may be so, or 0. That is no
+ * further from the saved time than the clock's error, by which a value may expire early. */
+static uint64_t doubt_us(const struct oc_now *now, uint64_t saved_us, uint64_t latest_s) {
+    uint64_t wall_us = now->wall_ns / OC_NS_PER_US, behind_us = oc_excess(saved_us, wall_us);
     uint64_t unknown_s = oc_min(oc_excess(latest_s, saved_us / US_PER_S), OC_HLC_AHEAD_S);
 
-    if (behind_us <= STEP_MAX_US) {
-        return 0; /* the last process may have been making up for that much */
+    /* The last process may have been making up for a small step. */
+    if (behind_us <= STEP_MAX_US || unknown_s == 0) {
+        return 0;
     }
-    return oc_min(behind_us, unknown_s * US_PER_S);
+    uint64_t ahead_us = behind_us + oc_min(behind_us, unknown_s * US_PER_S);
+
+    return wall_us + (uint64_t)whole_s(ahead_us + US_PER_S - 1) * US_PER_S;
 }
 
 void oc_time_resume(struct oc_seglog *log, uint64_t saved_us, uint64_t latest_s,
                     const struct oc_steps *steps) {
     struct oc_now now = oc_clock_now(log->cfg.clock);
-    uint64_t time_us = saved_us + skipped_us(&now, saved_us, latest_s);
 
-    (void)time_at_least(&log->time, &now, time_us); /* only to raise it */
+    (void)time_at_least(&log->time, &now, saved_us); /* only to raise it */
+    log->time.doubt_us = doubt_us(&now, saved_us, latest_s);
     log->time.steps = *steps;
     show_steps(&log->time);
+}
+
+bool oc_time_is_in_doubt(struct oc_seglog *log, uint64_t version, uint32_t at_s, uint16_t detail) {
+    return at_s != 0 &&
+           oc_expiry_ms(oc_time_expiry_s(log, version, at_s), detail) <= log->time.doubt_us / 1000;
+}
+
+void oc_time_skip_doubt(struct oc_seglog *log) {
+    struct oc_now now = oc_clock_now(log->cfg.clock);
+
+    (void)time_at_least(&log->time, &now, log->time.doubt_us); /* only to raise it */
 }
 
 static uint64_t lag_us(struct oc_seglog *log, const struct oc_now *now) {

@@ -17,6 +17,7 @@ struct oc_expiry_time {
     _Atomic uint64_t durable_us; /* the time as CLOCK has it */
     _Atomic uint64_t unsaved_us; /* the size of the steps that CLOCK does not have yet */
     _Atomic uint64_t corrections;
+    uint64_t doubt_us;     /* the start's, see oc_time_is_in_doubt; 0: no value is */
     struct oc_steps steps; /* under clock_mu */
     /* Their copy for readers. It changes together with the time, under `mu`, a leaf, and while
      * `changes` is odd. */
@@ -44,6 +45,11 @@ bool oc_time_has_expired_durably(struct oc_seglog *log, uint64_t version, uint32
  * saved and `latest_s`. */
 void oc_time_resume(struct oc_seglog *log, uint64_t saved_us, uint64_t latest_s,
                     const struct oc_steps *steps);
+/* These two are for a start, before oc_time_correct. True: the last process may have seen this
+ * value expire, and the clock is behind. The start must remove it, or else skip the time to where
+ * all such values have expired, which shortens every other TTL by as much. */
+bool oc_time_is_in_doubt(struct oc_seglog *log, uint64_t version, uint32_t at_s, uint16_t detail);
+void oc_time_skip_doubt(struct oc_seglog *log);
 /* Follows a wall clock that has stepped back. By one thread at a time. BLOCKS. */
 void oc_time_correct(struct oc_seglog *log);
 

@@ -1,5 +1,5 @@
-/* Removing many values at once: all of them by a cut-off (I35), and after lost writes those that
- * the replace marks cover, by tombstones (I41). */
+/* Removing many values at once: all of them by a cut-off (I35), and at a start, by tombstones,
+ * those that the replace marks cover (I41) or that may have expired before a crash (I23). */
 #include <stdlib.h>
 
 #include "base/minmax.h"
@@ -154,30 +154,41 @@ bool oc_clearing_next(struct oc_clearing *c, uint64_t *removed) {
     return false;
 }
 
-/* ---- after lost writes ---- */
+/* ---- at a start ---- */
 
 struct marked {
     struct oc_objects *s;
-    struct oc_mark_set marks;
+    bool (*covers)(struct oc_seglog *log, struct oc_span key, const struct oc_entry *e);
+    enum oc_drop_reason reason;
     struct oc_drops *drops;
     uint64_t bytes; /* of their tombstones */
     bool ran;       /* a batch of them was written */
     int rc;
 };
 
-static int take_marked(void *arg, struct oc_span key, const struct oc_entry *e) {
-    struct marked *m = arg;
-    struct oc_seglog *log = &m->s->log;
+static bool may_be_replaced(struct oc_seglog *log, struct oc_span key, const struct oc_entry *e) {
     uint32_t at_s = 0;
 
     if (!oc_time_has_expired_durably(log, e->version, e->expires_at_s)) {
         at_s = oc_time_expiry_s(log, e->version, e->expires_at_s);
     }
-    if ((e->flags & OC_ENTRY_TOMBSTONE) != 0 ||
-        !oc_mark_set_covers(&m->marks, oc_mark_key(key), e->version, at_s)) {
+    return oc_mark_set_covers(&log->replaced.lost, oc_mark_key(key), e->version, at_s);
+}
+
+static bool may_have_expired(struct oc_seglog *log, struct oc_span key, const struct oc_entry *e) {
+    (void)key;
+    return e->marker != OC_OBJECT_DELETED &&
+           !oc_time_has_expired_durably(log, e->version, e->expires_at_s) &&
+           oc_time_is_in_doubt(log, e->version, e->expires_at_s, e->expiry_detail);
+}
+
+static int take_marked(void *arg, struct oc_span key, const struct oc_entry *e) {
+    struct marked *m = arg;
+
+    if ((e->flags & OC_ENTRY_TOMBSTONE) != 0 || !m->covers(&m->s->log, key, e)) {
         return OC_SWEEP_NEXT;
     }
-    m->rc = oc_drops_add(m->s, &m->drops, key, e, OC_DROP_OUTDATED);
+    m->rc = oc_drops_add(m->s, &m->drops, key, e, m->reason);
     m->bytes += oc_rec_total(key.len, 0);
     return m->rc != 0 || oc_drops_count(m->drops) == OC_RECLAIM_DROPS_MAX ? OC_SWEEP_STOP
                                                                           : OC_SWEEP_NEXT;
@@ -196,8 +207,8 @@ static int write_tombstones(struct marked *m) {
     return oc_drops_run(m->s, &m->drops, NULL) == count ? 0 : OC_E_UNAVAILABLE;
 }
 
-static int delete_marked(struct oc_objects *s) {
-    struct marked m = {.s = s, .marks = s->log.replaced.lost};
+static int delete_marked(struct marked m) {
+    struct oc_objects *s = m.s;
 
     for (unsigned i = 0; i < s->shard_count && m.rc == 0; i++) {
         oc_index_cursor_reset(s->dump);
@@ -226,14 +237,23 @@ static int clear_all(struct oc_objects *s) {
     return rc;
 }
 
+void oc_load_drop_expired(struct oc_objects *s) {
+    struct marked m = {.s = s, .covers = may_have_expired, .reason = OC_DROP_EXPIRED};
+
+    if (s->log.time.doubt_us != 0 && (oc_seglog_suspects(&s->log) || delete_marked(m) != 0)) {
+        oc_time_skip_doubt(&s->log);
+    }
+}
+
 int oc_load_drop_marked(struct oc_objects *s, struct oc_error *err) {
+    struct marked m = {.s = s, .covers = may_be_replaced, .reason = OC_DROP_OUTDATED};
     struct oc_seglog *log = &s->log;
 
     if (oc_mark_set_is_empty(&log->replaced.lost)) {
         return 0;
     }
     /* A cut-off needs no space, and no knowledge of the keys. */
-    int rc = oc_seglog_suspects(log) || delete_marked(s) != 0 ? clear_all(s) : 0;
+    int rc = oc_seglog_suspects(log) || delete_marked(m) != 0 ? clear_all(s) : 0;
 
     if (rc == 0) {
         pthread_mutex_lock(&log->clock_mu);

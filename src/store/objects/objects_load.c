@@ -445,9 +445,10 @@ static int load(struct loader *l, struct oc_error *err) {
 
 /* The store can take writes now. */
 static int settle(struct oc_objects *s, struct oc_error *err) {
+    oc_admit_start(s);
+    oc_load_drop_expired(s);
     oc_time_correct(&s->log);
     s->round_began_s = oc_time_durable_s(&s->log);
-    oc_admit_start(s);
     int rc = oc_load_drop_marked(s, err);
 
     if (rc == 0 && s->cfg.sync == OC_SYNC_ALWAYS) {

@@ -293,6 +293,8 @@ int oc_load_make_room(struct oc_objects *s);
 /* After the replay: raises the cut-off to this version, and drops the entries up to it. */
 int oc_load_drop_outdated(struct oc_objects *s, uint64_t version);
 
+/* objects_clear.c: before a load corrects the time, drops what oc_time_is_in_doubt covers. */
+void oc_load_drop_expired(struct oc_objects *s);
 /* objects_clear.c: the last step of a load, which drops what log.replaced.lost covers. */
 int oc_load_drop_marked(struct oc_objects *s, struct oc_error *err);
 

@@ -112,8 +112,10 @@ static void test_a_crash_and_a_clock_far_behind_revive_no_expired_value(void **s
     for (int start = 0; start < 2; start++) {
         rig_reopen(&r, false);
         rig_expect_missing(&r, "short");
-        assert_in_range(expiry_s(&r, "long") - oc_objects_time_s(r.s), 980 - OC_HLC_AHEAD_S, 980);
+        assert_in_range(expiry_s(&r, "long") - oc_objects_time_s(r.s), 980, 1000);
     }
+    r.wall_ns += 60 * OC_NS_PER_S;
+    assert_in_range(expiry_s(&r, "long") - oc_objects_time_s(r.s), 980 - 60, 980);
     rig_done(&r);
 }
 
@@ -146,7 +148,14 @@ static void test_a_crash_and_a_clock_a_little_behind_revive_no_expired_value(voi
         boot = i % 4 < 2 ? 1 : 2;
         rig_open(&r);
         rig_expect_missing(&r, "short");
-        assert_in_range(expiry_s(&r, "long") - oc_objects_time_s(r.s), 1000 - error_s, 1000);
+        /* CLOCK is up to a second old. */
+        assert_in_range(expiry_s(&r, "long") - oc_objects_time_s(r.s), 1000, 1001);
+        assert_int_equal(rig_put_ttl(&r, "later", 3, 10, oc_objects_time_s(r.s) + 1), 0);
+        rig_reopen(&r, false);
+        rig_expect_missing(&r, "short");
+        rig_expect(&r, "later", 3, 10);
+        r.wall_ns += error_s * OC_NS_PER_S; /* the correction costs the error, once */
+        assert_in_range(expiry_s(&r, "long") - oc_objects_time_s(r.s), 1000 - error_s, 1001);
         rig_done(&r);
     }
 }
@@ -156,6 +165,50 @@ static bool syncs_fail;
 
 static int failing_sync(struct oc_file *f, struct oc_error *err) {
     return syncs_fail ? OC_E_UNAVAILABLE : synced_rig->disk->sync(f, err);
+}
+
+static unsigned syncs_left;
+
+static int count_sync(struct oc_file *f, struct oc_error *err) {
+    if (syncs_left == 0) {
+        return OC_E_UNAVAILABLE;
+    }
+    syncs_left--;
+    return synced_rig->disk->sync(f, err);
+}
+
+/* Each start with the clock behind fails at a later sync, and all that it has not synced is lost.
+ */
+static void test_a_start_that_fails_revives_no_expired_value(void **state) {
+    char name[OC_PATH_BYTES], path[512];
+    struct rig r;
+
+    (void)state;
+    for (unsigned syncs = 0; syncs < 10; syncs++) {
+        init(&r);
+        rig_open(&r);
+        assert_int_equal(rig_put_ttl(&r, "short", 1, 10, oc_objects_time_s(r.s) + 10), 0);
+        rig_pass_ms(&r, 20000);
+        rig_close(&r, false);
+        r.wall_ns -= 60 * OC_NS_PER_S;
+        synced_rig = &r;
+        r.sync = count_sync;
+        syncs_left = syncs;
+        if (rig_try_open(&r, NULL) == 0) {
+            struct oc_log_pos durable = r.s->log.durable, end = oc_seglog_end_pos(&r.s->log);
+
+            rig_expect_missing(&r, "short");
+            rig_close(&r, false);
+            oc_file_path(name, OC_KIND_SEGMENT, end.segment);
+            rig_path(&r, name, path);
+            rig_truncate(path, end.segment == durable.segment ? durable.offset : 0);
+        }
+        boot++;
+        syncs_left = 100;
+        rig_open(&r);
+        rig_expect_missing(&r, "short");
+        rig_done(&r);
+    }
 }
 
 static void test_a_torn_record_of_a_step_costs_no_more_than_the_step(void **state) {
@@ -239,6 +292,7 @@ int main(void) {
         cmocka_unit_test(test_a_corrected_clock_revives_nothing_and_is_followed),
         cmocka_unit_test(test_a_crash_and_a_clock_far_behind_revive_no_expired_value),
         cmocka_unit_test(test_a_crash_and_a_clock_a_little_behind_revive_no_expired_value),
+        cmocka_unit_test(test_a_start_that_fails_revives_no_expired_value),
         cmocka_unit_test(test_a_torn_record_of_a_step_costs_no_more_than_the_step),
         cmocka_unit_test(test_the_time_is_saved_only_while_values_expire),
         cmocka_unit_test(test_a_small_step_back_is_made_up_for_within_a_minute),
