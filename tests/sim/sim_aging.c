@@ -432,8 +432,8 @@ static void check_idle(struct aging *a) {
     calls = sim_disk_calls(a->disk) - calls;
     require(a, calls <= IDLE_CALLS, "an idle store changed its files %" PRIu64 " times in a minute",
             calls);
-    /* CLOCK, FORMAT and UNSYNCED are not counted. */
-    require(a, sim_disk_used(a->disk) <= stats_of(a).physical_bytes + 8192,
+    /* CLOCK, FORMAT and UNSYNCED are not counted. CLOCK ends early in its fourth page. */
+    require(a, sim_disk_used(a->disk) <= stats_of(a).physical_bytes + 3 * 4096 + 2048,
             "some bytes on the disk are not accounted for");
 }
 

@@ -1,6 +1,7 @@
 /* Replace marks (I41). A write whose loss could bring back an older value is acknowledged only
  * after two pages of CLOCK have a mark that covers that value. So a start can trust whichever of
  * them is intact. */
+#include "base/check.h"
 #include "base/minmax.h"
 #include "store/log/seglog.h"
 
@@ -102,12 +103,14 @@ int oc_replaced_confirm(struct oc_seglog *log, uint64_t ticket) {
     bool served = r->marks.served >= ticket;
 
     unlock(r);
-    if (!served) {
-        (void)oc_vclock_write_one(log, log->clock_marked); /* `served` has the result */
-        served = r->marks.served >= ticket;                /* it changes only under both locks */
-        oc_vclock_unlock(log);
+    if (served) {
+        return 0;
     }
-    return served ? 0 : OC_E_UNAVAILABLE;
+    int rc = oc_vclock_write_one(log, log->clock_marked);
+
+    OC_CHECK(rc != 0 || r->marks.served >= ticket); /* it changes only under both locks */
+    oc_vclock_unlock(log);
+    return rc == 0 ? 0 : OC_E_UNAVAILABLE;
 }
 
 /* After a failure, the next write of CLOCK has the change. */

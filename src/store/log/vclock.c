@@ -177,37 +177,27 @@ static void encode_steps(struct oc_seglog *log, uint64_t sequence, uint64_t time
     }
 }
 
-/* Adds the marks to the slot, and makes it durable. A failed copy fails only their update. */
-static int store_slot(struct oc_seglog *log, uint64_t sequence, uint8_t *slot,
+/* Adds the marks to the slot, and makes it durable. With `lacks_copy`, it also writes their copy,
+ * and says there if that has failed. */
+static int store_slot(struct oc_seglog *log, uint64_t sequence, uint8_t *slot, bool *lacks_copy,
                       struct oc_error *err) {
     struct copy_slot copy = {.magic = COPY_MAGIC, .sequence = sequence};
     struct iovec slot_iov = {slot, WRITE_BYTES}, copy_iov = {&copy, sizeof copy};
     uint64_t at = oc_clock_slot_offset(sequence);
-    bool updates = oc_replaced_begin_update(log), copied = true;
 
     copy.version = oc_replaced_for_clock(log, &copy.marks);
     copy.crc = oc_crc32c(0, &copy, offsetof(struct copy_slot, crc));
     encode_marks(&copy, slot);
     int rc = log->disk->pwritev(log->clock_file, &slot_iov, 1, at, err);
 
-    if (rc == 0 && updates && copy.version != 0 &&
-        log->disk->pwritev(log->clock_file, &copy_iov, 1, at + COPY_AT, NULL) != 0) {
-        oc_n_add(&log->n.write_failures, 1);
-        copied = false;
+    if (rc == 0 && lacks_copy != NULL && copy.version != 0) {
+        *lacks_copy = log->disk->pwritev(log->clock_file, &copy_iov, 1, at + COPY_AT, NULL) != 0;
     }
-    if (rc == 0) {
-        rc = log->disk->sync(log->clock_file, err);
-    }
-    if (updates) {
-        oc_replaced_end_update(log, rc == 0 && copied, log->clock_at_ns);
-    }
-    log->clock_uneven = updates && rc == 0 && copied;
-    return rc;
+    return rc == 0 ? log->disk->sync(log->clock_file, err) : rc;
 }
 
-/* clock_mu held. Makes `ceiling` durable, and that the log is so up to `durable`. */
-static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_pos durable,
-                       struct oc_error *err) {
+static int write_slot(struct oc_seglog *log, uint64_t ceiling, struct oc_log_pos durable,
+                      bool *lacks_copy, struct oc_error *err) {
     struct oc_now now = oc_clock_now(log->cfg.clock);
     struct oc_log_pos mark = oc_log_pos_max(durable, log->clock_marked);
     uint64_t time_us = oc_time_us(log, &now);
@@ -238,7 +228,7 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
     encode_version(PUT_MAGIC, slot.sequence, newest_put, bytes + PUT_AT);
     encode_steps(log, slot.sequence, time_us, bytes);
     log->clock_at_ns = now.mono_ns;
-    int rc = store_slot(log, slot.sequence, bytes, err);
+    int rc = store_slot(log, slot.sequence, bytes, lacks_copy, err);
 
     if (rc == 0) {
         log->clock_sequence = slot.sequence;
@@ -248,6 +238,27 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
         atomic_store(&log->time.durable_us, time_us);
         atomic_store(&log->time.unsaved_us, 0);
     }
+    return rc;
+}
+
+/* clock_mu held. Makes `ceiling` durable, and that the log is so up to `durable`. */
+static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_pos durable,
+                       struct oc_error *err) {
+    log->clock_uneven = false;
+    if (!oc_replaced_begin_update(log)) {
+        return write_slot(log, ceiling, durable, NULL, err);
+    }
+    uint64_t began_ns = oc_clock_now(log->cfg.clock).mono_ns;
+    bool lacks_copy = false;
+    int rc = write_slot(log, ceiling, durable, &lacks_copy, err);
+
+    if (rc == 0 && lacks_copy) {
+        /* A full volume may have no page for the copy, but it has the other slot. */
+        rc = write_slot(log, ceiling, durable, NULL, err);
+    } else {
+        log->clock_uneven = rc == 0;
+    }
+    oc_replaced_end_update(log, rc == 0, began_ns);
     return rc;
 }
 

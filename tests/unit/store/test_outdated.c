@@ -345,6 +345,33 @@ static void test_a_mark_outlasts_the_loss_of_any_page_of_the_clock_file(void **s
     }
 }
 
+static int write_no_copy(struct oc_file *f, const struct iovec *iov, int count, uint64_t offset,
+                         struct oc_error *err) {
+    if (f == synced_rig->s->log.clock_file && offset >= UINT64_C(2) * OC_CLOCK_STRIDE) {
+        return OC_E_EXHAUSTED;
+    }
+    return synced_rig->disk->pwritev(f, iov, count, offset, err);
+}
+
+static void test_without_space_for_a_copy_both_slots_get_the_mark(void **state) {
+    struct rig r;
+
+    (void)state;
+    for (unsigned page = 0; page < 2; page++) {
+        open_busy(&r, 0);
+        uint64_t synced = oc_seglog_end_pos(&r.s->log).offset;
+
+        r.changed.pwritev = write_no_copy;
+        put_many(&r, "old", 1, 0);
+        assert_int_equal(busy_syncs, 2);
+        r.changed.pwritev = r.disk->pwritev;
+        lose_clock_page(&r, page);
+        lose_writes(&r, synced, true);
+        assert_int_equal(rig_stats(&r).keys, 999);
+        rig_done(&r);
+    }
+}
+
 /* The copies of the earlier marks are still in the file. */
 static void test_marks_count_after_the_loss_of_both_slots(void **state) {
     struct rig r;
@@ -658,6 +685,7 @@ int main(void) {
         cmocka_unit_test(test_a_disk_that_stays_slow_delays_only_the_first_overwrites),
         cmocka_unit_test(test_a_write_waits_for_the_running_sync_and_one_more),
         cmocka_unit_test(test_a_mark_outlasts_the_loss_of_any_page_of_the_clock_file),
+        cmocka_unit_test(test_without_space_for_a_copy_both_slots_get_the_mark),
         cmocka_unit_test(test_marks_count_after_the_loss_of_both_slots),
         cmocka_unit_test(test_an_event_loop_commits_without_a_sync),
         cmocka_unit_test(test_a_start_that_fails_leaves_the_marks_to_the_next),
