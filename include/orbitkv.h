@@ -284,6 +284,15 @@ int orbitkv_save_stamped_start(struct orbitkv_namespace *ns, const struct orbitk
 int orbitkv_restore_start(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
                           const struct orbitkv_layout *layout, const uint32_t *block_ids,
                           struct orbitkv_op **ret, struct orbitkv_error *err);
+/* The same, but the caller verifies what the manager copies directly to a GPU, which spares the
+ * manager's cores. `ret_checksums` has an entry for each key, and must outlive the operation.
+ * A restored block whose entry is 0 needs no check. Any other is correct only if its entry equals
+ * the sum of (2 * i + 1) * CRC32C(the layout's slot i) modulo 2^32, where i counts from 0.
+ * The manager drops a damaged block when orbitkv_restore_start next finds it. */
+int orbitkv_restore_unverified_start(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
+                                     const struct orbitkv_layout *layout, const uint32_t *block_ids,
+                                     uint32_t *ret_checksums, struct orbitkv_op **ret,
+                                     struct orbitkv_error *err);
 
 /* Advances the operation and waits up to `timeout_ms` for its end: 0 polls, -1 waits until it ends
  * or the manager has been silent for the client's timeout. Returns ORBITKV_PENDING or the result,

@@ -306,3 +306,14 @@ class Deployment(contextlib.ExitStack):
         """Managers that are all catalog hosts, with a new etcd unless one is given."""
         etcd = etcd or self.etcd()
         return [self.member(etcd, node_id, node_ids, *flags) for node_id in node_ids]
+
+
+def flip_pool_bytes(manager, step_bytes):
+    """One bit in each stretch of that size. The pools of its peers are mapped read-only."""
+    with open(f"/proc/{manager.pid}/maps") as maps:
+        spans = [line.split()[0] for line in maps if "orbitkv-pool" in line and " rw" in line]
+    with open(f"/proc/{manager.pid}/mem", "r+b", buffering=0) as memory:
+        for span in spans:
+            start, end = (int(address, 16) for address in span.split("-"))
+            for at in range(start + step_bytes - 5, end, step_bytes):
+                os.pwrite(memory.fileno(), bytes([os.pread(memory.fileno(), 1, at)[0] ^ 1]), at)

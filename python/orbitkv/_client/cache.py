@@ -470,18 +470,25 @@ class Namespace(_Resource):
         block_ids: Sequence[int],
         *,
         at_once: bool = False,
+        checksums: ctypes.Array[ctypes.c_uint32] | None = None,
     ) -> Operation:
         """Restores from the local pool or a sliding lease. Run a query or a lease first.
 
         With `at_once`, a copy to a GPU does not wait for the work on the current stream. No queued
         work may then read or write those blocks.
+
+        With `checksums`, the caller must verify the blocks; see orbitkv_restore_unverified_start.
         """
         if layout.readonly:
             raise InvalidArgumentError("the layout has a read-only buffer")
         keys = keys_of(hashes)
         ids = layout._block_ids(block_ids, keys.count)
-        restore = library().orbitkv_restore_start
-        return self._start(restore, layout, keys, layout._native, ids, at_once=at_once)
+        if checksums is not None and len(checksums) != keys.count:
+            raise InvalidArgumentError(
+                f"there are {len(checksums)} checksums for {keys.count} hashes"
+            )
+        restore = library().orbitkv_restore_unverified_start
+        return self._start(restore, layout, keys, layout._native, ids, checksums, at_once=at_once)
 
     def _copy(
         self,
@@ -522,7 +529,7 @@ class Namespace(_Resource):
     ) -> Operation:
         handle = self._open_handle()
         registrations = self._cache._prepare_gpu(layout._gpu_regions if layout else (), at_once)
-        owner = Handle(library().orbitkv_op_free, handle, layout, registrations)
+        owner = Handle(library().orbitkv_op_free, handle, layout, registrations, arguments)
         _create(owner, function, handle.pointer, *arguments)
         return Operation(owner, self)
 

@@ -166,7 +166,7 @@ def library() -> ctypes.CDLL:
         "restore": [handle, keys, c_void_p, count],
         "query_start": [handle, keys, ret],
         "save_stamped_start": [handle, keys, keys, c_uint32, layout, ctypes.POINTER(c_uint32), ret],
-        "restore_start": [handle, keys, layout, ctypes.POINTER(c_uint32), ret],
+        "restore_unverified_start": [handle, keys, layout, *[ctypes.POINTER(c_uint32)] * 2, ret],
         "find_start": [handle, parts, c_size_t, ret],
         "lease_start_unless_slow": [handle, parts, c_size_t, c_uint32, c_uint32, c_uint64, ret],
         "prefetch_start": [handle, parts, c_size_t, ret],

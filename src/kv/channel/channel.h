@@ -100,10 +100,14 @@ static inline bool oc_kv_op_is_handoff(unsigned op) {
 #define OC_KV_WHOLE_REQUEST 4096u
 /* Flag of a LEASE: see ORBITKV_LEASE_NEW_REQUEST. */
 #define OC_KV_NEW_REQUEST 8192u
+/* Flag of a RESTORE: see orbitkv_restore_unverified_start. */
+#define OC_KV_UNVERIFIED 16384u
 /* Result flag: a budget or the pool cut the prefix short. */
 #define OC_KV_LIMITED 1u
 /* Result flag: the cell has `forecasts`. */
 #define OC_KV_HAS_FORECASTS 2u
+/* Result flag: the cell's `checksums` are valid for the restored blocks. */
+#define OC_KV_HAS_CHECKSUMS 4u
 
 /* A request is this header, the pieces, a 32-bit block id for each hash if there are pieces, the
  * hashes' lengths, the hashes, the parts, perhaps the parents' lengths (0: none) and hashes, and
@@ -203,11 +207,16 @@ struct oc_kv_channel {
 };
 static_assert(sizeof(struct oc_kv_channel) == 4096 + 65536 + OC_KV_RING_BYTES, "wire format");
 
-/* For each cell, the result of a set: an enum oc_kv_where for each key, four in a byte. */
+/* For each cell, the part of its result that has an entry for each key. */
 struct oc_kv_set_channel {
     struct oc_kv_channel channel;
-    uint8_t sources[OC_KV_CELLS][OC_KV_REQUEST_KEYS / 4];
+    union {
+        /* Of a set: an enum oc_kv_where for each key, four in a byte. */
+        uint8_t sources[OC_KV_CELLS][OC_KV_REQUEST_KEYS / 4];
+        uint32_t checksums[OC_KV_CELLS][OC_KV_COPY_KEYS];
+    };
 };
+static_assert(OC_KV_REQUEST_KEYS / 4 == OC_KV_COPY_KEYS * sizeof(uint32_t), "cells do not overlap");
 
 struct oc_kv_request {
     struct oc_kv_header header;

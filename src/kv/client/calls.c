@@ -261,11 +261,17 @@ static void *append(uint8_t **at, const void *data, size_t len) {
     return copy;
 }
 
+/* What only some operations have. */
+struct extras {
+    const struct orbitkv_keys *parents;
+    uint32_t drop_mark;
+    uint32_t *checksums;
+};
+
 /* One allocation holds the operation and copies of its arguments. */
 static int start(struct orbitkv_namespace *ns, enum oc_kv_op kind, const struct orbitkv_keys *in,
-                 const struct orbitkv_keys *in_parents, uint32_t drop_mark,
-                 const struct orbitkv_layout *layout, const uint32_t *block_ids,
-                 struct orbitkv_op **ret, struct oc_error *err) {
+                 struct extras extras, const struct orbitkv_layout *layout,
+                 const uint32_t *block_ids, struct orbitkv_op **ret, struct oc_error *err) {
     int r = check_count(in, err);
 
     if (r != 0 || (layout != NULL && (r = check_layout(ns, layout, err)) != 0)) {
@@ -274,7 +280,7 @@ static int start(struct orbitkv_namespace *ns, enum oc_kv_op kind, const struct 
     OC_CLEANUP(oc_free_ptr) uint8_t *lengths = malloc(2 * in->count + 1);
     struct oc_kv_keys keys, parents;
     if (lengths == NULL || (r = read_keys(in, lengths, &keys, err)) != 0 ||
-        (r = read_parents(in_parents, keys, lengths + keys.count, &parents, err)) != 0) {
+        (r = read_parents(extras.parents, keys, lengths + keys.count, &parents, err)) != 0) {
         return lengths == NULL ? no_memory(err) : r;
     }
     size_t hash_bytes = oc_kv_keys_bytes(keys);
@@ -292,7 +298,10 @@ static int start(struct orbitkv_namespace *ns, enum oc_kv_op kind, const struct 
         return no_memory(err);
     }
     uint8_t *at = (uint8_t *)(op + 1);
-    *op = (struct orbitkv_op){.kind = kind, .ns = ns, .keys = keys, .drop_mark = drop_mark};
+    *op = (struct orbitkv_op){.kind = kind, .ns = ns, .keys = keys, .drop_mark = extras.drop_mark};
+    if (extras.checksums != NULL) {
+        op->checksums = memset(extras.checksums, 0, keys.count * sizeof *op->checksums);
+    }
     if (layout != NULL) {
         op->layout = *layout;
         op->layout.pieces = append(&at, layout->pieces, pieces_bytes);
@@ -309,8 +318,8 @@ int orbitkv_query_start(struct orbitkv_namespace *ns, const struct orbitkv_keys 
                         struct orbitkv_op **ret, struct orbitkv_error *ret_err) {
     struct oc_error err;
 
-    return oc_kv_public_error(start(ns, OC_KV_OP_QUERY, keys, NULL, 0, NULL, NULL, ret, &err), &err,
-                              ret_err);
+    return oc_kv_public_error(
+        start(ns, OC_KV_OP_QUERY, keys, (struct extras){0}, NULL, NULL, ret, &err), &err, ret_err);
 }
 
 int orbitkv_save_start(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
@@ -326,8 +335,9 @@ int orbitkv_save_linked_start(struct orbitkv_namespace *ns, const struct orbitkv
     struct oc_error err;
 
     OC_CHECK(layout != NULL);
-    return oc_kv_public_error(
-        start(ns, OC_KV_OP_SAVE, keys, parents, 0, layout, block_ids, ret, &err), &err, ret_err);
+    return oc_kv_public_error(start(ns, OC_KV_OP_SAVE, keys, (struct extras){.parents = parents},
+                                    layout, block_ids, ret, &err),
+                              &err, ret_err);
 }
 
 int orbitkv_save_stamped_start(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
@@ -337,19 +347,29 @@ int orbitkv_save_stamped_start(struct orbitkv_namespace *ns, const struct orbitk
     struct oc_error err;
 
     OC_CHECK(layout != NULL);
-    int r = start(ns, OC_KV_OP_SAVE, keys, parents != NULL ? parents : &chained, drop_mark, layout,
-                  block_ids, ret, &err);
+    const struct extras extras = {.parents = parents != NULL ? parents : &chained,
+                                  .drop_mark = drop_mark};
+    int r = start(ns, OC_KV_OP_SAVE, keys, extras, layout, block_ids, ret, &err);
     return oc_kv_public_error(r, &err, ret_err);
 }
 
 int orbitkv_restore_start(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
                           const struct orbitkv_layout *layout, const uint32_t *block_ids,
                           struct orbitkv_op **ret, struct orbitkv_error *ret_err) {
+    return orbitkv_restore_unverified_start(ns, keys, layout, block_ids, NULL, ret, ret_err);
+}
+
+int orbitkv_restore_unverified_start(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
+                                     const struct orbitkv_layout *layout, const uint32_t *block_ids,
+                                     uint32_t *ret_checksums, struct orbitkv_op **ret,
+                                     struct orbitkv_error *ret_err) {
+    struct extras extras = {0};
     struct oc_error err;
 
     OC_CHECK(layout != NULL);
+    extras.checksums = ret_checksums;
     return oc_kv_public_error(
-        start(ns, OC_KV_OP_RESTORE, keys, NULL, 0, layout, block_ids, ret, &err), &err, ret_err);
+        start(ns, OC_KV_OP_RESTORE, keys, extras, layout, block_ids, ret, &err), &err, ret_err);
 }
 
 /* Adds up the keys of the parts and their bytes. */

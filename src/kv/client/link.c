@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/check.h"
+#include "base/minmax.h"
 #include "base/parse.h"
 #include "io/loop.h"
 #include "proto/orbitkv_channel.pb-c.h"
@@ -219,6 +220,12 @@ void oc_kv_link_collect(struct oc_kv_link *l, struct oc_kv_receipt *answer) {
             memcpy(answer->text, cell->text, sizeof answer->text);
         }
         oc_kv_sources_read((void *)l->channel, answer->cell, answer->sources, answer->source_count);
+        if ((answer->flags & OC_KV_HAS_CHECKSUMS) != 0 && answer->checksums != NULL) {
+            const struct oc_kv_set_channel *ch = (void *)l->channel;
+
+            memcpy(answer->checksums, ch->checksums[answer->cell],
+                   oc_min(answer->blocks, answer->checksum_count) * sizeof *answer->checksums);
+        }
     }
 }
 

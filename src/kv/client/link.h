@@ -16,6 +16,8 @@ struct oc_kv_receipt {
     uint64_t blocks;
     uint8_t *sources; /* of a set: where to put its result */
     size_t source_count;
+    uint32_t *checksums; /* of a restore: NULL, or the same */
+    size_t checksum_count;
     union {
         char text[sizeof((struct oc_kv_cell *)NULL)->text];
         struct oc_kv_wire_forecast forecasts[OC_KV_CELL_FORECASTS];

@@ -327,11 +327,17 @@ static bool send_keys(struct orbitkv_op *op) {
             in_order[i] = i;
         }
     }
+    struct oc_kv_op_part *part = &op->parts[op->sent % OC_KV_PARTS];
+    if (op->checksums != NULL) {
+        rq.header.flags |= OC_KV_UNVERIFIED;
+        part->answer.checksums = op->checksums + first;
+        part->answer.checksum_count = rq.keys.count;
+    }
     if (submit(op, &rq) != 0) {
         return false;
     }
     op->heard_ns = op->finished == op->sent ? 0 : op->heard_ns;
-    struct oc_kv_op_part *part = &op->parts[op->sent++ % OC_KV_PARTS];
+    op->sent++;
     part->sent_ns = op->device != NULL ? oc_mono_ns() : 0;
     part->first = first;
     part->count = rq.keys.count;

@@ -26,6 +26,7 @@ struct orbitkv_op {
     struct oc_kv_keys parents;    /* of a save: one for each key, or none */
     uint16_t flags;               /* of its requests */
     uint32_t drop_mark;           /* of a save: its request's stamp, or 0 */
+    uint32_t *checksums;          /* of a restore: NULL, or 0 for each key until its result */
     struct oc_kv_client_set *set; /* of a FIND or LEASE; only the client of `ns` is then used */
 
     /* The result. */

@@ -78,6 +78,15 @@ uint32_t oc_kv_slot_checksum(const uint8_t *pool, const struct oc_kv_block *b, u
     return oc_crc32c(0, pool + b->extent.offset + offsets[slot], offsets[slot + 1] - offsets[slot]);
 }
 
+uint32_t oc_kv_range_checksum(struct oc_kv_slot_range slots) {
+    uint32_t sum = 0;
+
+    for (uint32_t i = 0; i < slots.count; i++) {
+        sum += (uint32_t)((2 * (uint64_t)i + 1) * slots.block->crcs[slots.first + i]);
+    }
+    return sum;
+}
+
 /* With the lock. */
 static void run(struct oc_kv_check *check, const uint8_t *pool, _Atomic uint64_t *read_bytes) {
     const struct oc_kv_block *b = check->slots.block;

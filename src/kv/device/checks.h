@@ -40,5 +40,7 @@ bool oc_kv_check_passes(struct oc_kv_check *check, const uint8_t *pool,
                         _Atomic uint64_t *read_bytes);
 
 uint32_t oc_kv_slot_checksum(const uint8_t *pool, const struct oc_kv_block *b, uint32_t slot);
+/* From the stored checksums, as orbitkv_restore_unverified_start defines it. */
+uint32_t oc_kv_range_checksum(struct oc_kv_slot_range slots);
 
 #endif

@@ -112,13 +112,22 @@ static void plan_checks(struct oc_kv_copy *c) {
     uint64_t now_ns = oc_mono_ns();
 
     for (struct oc_kv_item *item = c->items; item < c->items + c->item_count; item++) {
+        const struct oc_kv_slot_range slots = {item->block, c->target.first_slot,
+                                               c->target.slot_count};
+
         item->unverified = !oc_kv_checks_sample(checks, item->block, now_ns);
+        if (c->target.checksums != NULL) {
+            uint32_t checksum = item->unverified ? 0 : oc_kv_range_checksum(slots);
+
+            c->target.checksums[item - c->items] = checksum;
+            if (checksum != 0) { /* the engine takes 0 for a block that it need not verify */
+                item->unverified = true;
+            }
+        }
         if (item->unverified || c->target.gpu == NULL) {
             continue;
         }
-        item->check =
-            oc_kv_check_join(checks, (struct oc_kv_slot_range){item->block, c->target.first_slot,
-                                                               c->target.slot_count});
+        item->check = oc_kv_check_join(checks, slots);
         if (item->check == NULL) {
             item->state = OC_KV_ITEM_SKIP; /* a miss */
         }

@@ -36,6 +36,7 @@ struct oc_kv_target {
     struct oc_kv_gpu *gpu;     /* of every piece; NULL: host memory */
     bool no_batch;             /* the engine asks to avoid the driver's batch call */
     _Atomic uint32_t *writers; /* as in struct oc_kv_channel */
+    uint32_t *checksums;       /* NULL, or one for each item: the engine verifies the restore */
     /* A long restore takes several copies. When it began, and what follows this copy. */
     uint64_t began_us, later_blocks;
 };

@@ -154,6 +154,9 @@ static void on_done(struct oc_kv_waiter *w, struct oc_kv_result result) {
         write_forecasts(cell, &result);
         flags |= OC_KV_HAS_FORECASTS;
     }
+    if (slot->has_checksums) {
+        flags |= OC_KV_HAS_CHECKSUMS;
+    }
     oc_kv_sources_write(s->sets, (size_t)(slot - s->slots), result.sources, result.source_count);
     oc_kv_cell_complete(cell, slot->tag, error != NULL ? error->code : 0, result.blocks, flags,
                         error != NULL ? error->msg : NULL);
@@ -434,6 +437,11 @@ static void restore(struct oc_kv_session *s, const struct oc_kv_request *rq,
     }
     target.began_us = oc_kv_load_began_us(h->load.began_us, oc_mono_ns() / 1000);
     target.later_blocks = h->load.later_keys;
+    if ((h->flags & OC_KV_UNVERIFIED) != 0 && target.gpu != NULL) {
+        OC_CHECK(rq->keys.count <= OC_KV_COPY_KEYS);
+        target.checksums = s->sets->checksums[h->cell];
+        s->slots[h->cell].has_checksums = true;
+    }
     oc_kv_cache_restore(s->engines->cache, handle->ns, rq->keys, &target, rq->block_ids,
                         &s->channel->reading, w);
     oc_kv_demand_end_query(&s->engines->cache->demand, handle->ns, rq->keys);

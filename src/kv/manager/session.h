@@ -32,7 +32,8 @@ struct oc_kv_slot {
     struct oc_kv_waiter waiter;
     struct oc_kv_session *session; /* NULL: the cell is free */
     struct oc_kv_session_lease *lease;
-    bool extends; /* the lease had blocks before */
+    bool extends;       /* the lease had blocks before */
+    bool has_checksums; /* see OC_KV_HAS_CHECKSUMS */
     uint32_t tag;
     uint32_t bytes; /* of memory that it is charged */
 };

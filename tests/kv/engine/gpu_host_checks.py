@@ -26,7 +26,7 @@ from gpu_servers import (
     scaled,
     whole_blocks,
 )
-from kvharness import Deployment, Manager, wait_for
+from kvharness import Deployment, Manager, flip_pool_bytes, wait_for
 from kvssd import empty_pool, tiers
 
 from orbitkv import cli
@@ -107,7 +107,7 @@ class Pair:
     def other(self, way):
         return next(host for name, host in self.hosts.items() if name != way)
 
-    def audit(self):
+    def audit(self, is_damaged=False):
         for host in self.hosts.values():
             host.server.run_steps()
         verdict = ledger.audit(self._ledger)
@@ -119,7 +119,8 @@ class Pair:
         for host in self.hosts.values():
             assert host.manager.metric("orbitkv_gpu_staging_engines") == 0
             assert host.manager.metric("orbitkv_gpu_copy_failures_total") == 0
-            assert host.manager.metric("orbitkv_cache_block_corruptions_total") == 0
+            assert is_damaged or not host.manager.metric("orbitkv_cache_block_corruptions_total")
+            assert is_damaged or REHEARSAL or "leaves the checksums" not in host.server.log()
 
 
 @pytest.fixture(scope="module")
@@ -262,11 +263,27 @@ def test_dense_random_traffic_reads_only_what_was_written(pair):
     assert REHEARSAL or "overlaps loads" in pair.hosts["descriptors"].server.log()
 
 
-def kill_during_load(host, pid):
-    """Returns the call. The manager's checksums show that it is copying."""
+def settled_prompt(host):
     prompt, _ = saved_prompt(host.server, 16000)
     wait_for(lambda: not host.manager.metric("orbitkv_ssd_write_queue_pending"), "the SSD")
     wait_for(lambda: not host.manager.metric("orbitkv_ssd_write_inflight"), "the SSD")
+    return prompt
+
+
+def test_dense_hits_with_flipped_bits_are_misses(pair):
+    """One engine has verified its own loads until now. Afterwards both managers do."""
+    for host in pair.hosts.values():
+        prompt = settled_prompt(host)
+        flip_pool_bytes(host.manager, step_bytes=pair.model.bytes_of(1))
+        assert ask(host.server, prompt).token_times_s
+    assert pair.hosts["ipc"].manager.metric("orbitkv_cache_block_corruptions_total")
+    assert REHEARSAL or "arrived with a wrong checksum" in pair.hosts["descriptors"].server.log()
+    pair.audit(is_damaged=True)
+
+
+def kill_during_load(host, pid):
+    """Returns the call. The manager's checksums show that it is copying."""
+    prompt = settled_prompt(host)
     cpu_s = host.manager.cpu_seconds() + (0 if REHEARSAL else 0.02)
     call = host.server.start(prompt, 8)
     wait_for(lambda: host.manager.cpu_seconds() > cpu_s, "the load", poll_s=0)
@@ -290,7 +307,7 @@ def test_dense_engines_outlive_their_managers(pair):
 
         wait_for(is_connected, "the engine to connect")
         check_hit(Host(manager, server), *saved_prompt(server, 4096), "ram")
-    pair.audit()
+    pair.audit(is_damaged=True)
 
 
 @BOTH

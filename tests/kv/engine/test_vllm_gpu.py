@@ -7,7 +7,7 @@ import subprocess
 import pytest
 from engines import DEADLINE_S, TOOL, Engine, model, private_network
 from fakegpu import Driver, build_driver
-from kvharness import Deployment, wait_for
+from kvharness import ROOT, Deployment, flip_pool_bytes, wait_for
 
 BLOCK, LAYERS, HEADS, HEAD_SIZE = 32, 4, 2, 64
 BLOCK_BYTES = BLOCK * LAYERS * 2 * HEADS * HEAD_SIZE * 4
@@ -112,3 +112,58 @@ def test_slow_lost_and_late_layers_of_one_rank_change_no_reply(tmp_path, monkeyp
         assert "the manager has not copied it in time" in engine.log()
         # These load what the requests above have saved.
         assert [ask_afresh(prompt) for prompt in prompts] == [(4 * BLOCK, each) for each in right]
+
+
+@pytest.mark.long
+def test_the_engine_verifies_loads_and_finds_a_flipped_bit(tmp_path, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    subprocess.run([TOOL, "install", "triton"], check=True, timeout=DEADLINE_S)
+    library = build_driver(tmp_path)
+    with private_network(), Deployment(tmp_path) as kv:
+        manager = kv.manager(env=Driver(library, tmp_path / "manager-gpu").env)
+        gpu = Driver(library, tmp_path / "engine-gpu", "host-access")
+        engine = Engine(
+            tmp_path / "engine.log",
+            manager.socket,
+            processes=True,
+            extra={"orbitkv.layerwise_loads": True, "orbitkv.timeout_ms": 600000},
+            connector=("checked_fake_gpu", "CheckedConnector"),
+            env={**gpu.env, "OC_TRITON": str(ROOT / ".deps/engines/triton")},
+            model=small_model(tmp_path / "model"),
+            block_size=BLOCK,
+            max_model_len=16 * BLOCK,
+            kv_cache_memory_bytes=32 * BLOCK_BYTES,
+        )
+        kv.own(engine)
+        prompt = engine.call("prompt", 1, 2 * BLOCK)
+
+        def ask_afresh():
+            (result,) = engine.generate(prompt)
+            wait_for(lambda: engine.call("reset"), "the saves to end")
+            return result["tokens"]
+
+        right = ask_afresh()
+        assert ask_afresh() == right
+        assert manager.metric("orbitkv_load_bytes_total") == 2 * BLOCK_BYTES
+        assert manager.metric("orbitkv_load_verified_bytes_total") == 0
+        assert "leaves the checksums" not in engine.log()
+        flip_pool_bytes(manager, step_bytes=BLOCK_BYTES)
+        assert [ask_afresh() for _ in range(3)] == [right] * 3
+        assert "a block has arrived with a wrong checksum" in engine.log()
+        assert manager.metric("orbitkv_cache_block_corruptions_total") == 2
+
+
+@pytest.mark.long
+def test_the_checksum_kernel_compiles_for_a_gpu():
+    """Triton's interpreter accepts more than its compiler."""
+    subprocess.run([TOOL, "install", "triton"], check=True, timeout=DEADLINE_S)
+    script = """import triton
+from triton.backends.compiler import GPUTarget
+from triton.compiler import ASTSource
+from orbitkv.vllm._worker import crc
+types = ["*i64", "*i32", "*u32", "*i64", "*u32", "i32", *["constexpr"] * 3]
+names, sizes = crc._kernel.arg_names, (crc._ROW_WORDS, crc._STEP_ROWS, crc._POLYNOMIAL)
+source = ASTSource(crc._kernel, dict(zip(names, types)), dict(zip(names[-3:], sizes)))
+assert triton.compile(source, target=GPUTarget("cuda", 90, 32)).asm["cubin"]"""
+    command = [TOOL, "in", "triton", "env", "TRITON_INTERPRET=0", "python", "-c", script]
+    subprocess.run(command, check=True, timeout=DEADLINE_S)

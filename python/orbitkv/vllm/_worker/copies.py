@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from ..._client.cache import Operation
 from ..._client.errors import Error
+from .checks import Check
 
 
 class Copy(NamedTuple):
@@ -16,6 +17,7 @@ class Copy(NamedTuple):
     blocks: int
     block_bytes: int  # 0 if the copy is left to other ranks
     parts: int = 1  # see Geometry
+    check: Check | None = None  # of a load that the manager does not verify
 
 
 def begin(copies: Iterable[Copy]) -> float:

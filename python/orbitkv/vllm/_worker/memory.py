@@ -46,7 +46,7 @@ class Memory:
         if devices not in (["cpu"], ["cuda"]):
             refuse(f"KV caches on the device '{', '.join(devices)}'")
         self.on_gpu = devices == ["cuda"]
-        self._device = tensors[0].device
+        self.device = tensors[0].device
         self._registrations: list[Registration] = []
         self._staging_reason: str | None = None
         self._next_check_s = 0.0
@@ -61,7 +61,7 @@ class Memory:
             self.pieces.append(_piece(buffers[storage.data_ptr()], tensor, blocks, kernel_view))
 
     def describe_gpu(self) -> list[object]:
-        return ["cuda", torch.cuda.get_device_capability(self._device)]
+        return ["cuda", torch.cuda.get_device_capability(self.device)]
 
     def staging_reason(self) -> str | None:
         if (now_s := time.monotonic()) >= self._next_check_s:

@@ -25,7 +25,7 @@ from ..._client.errors import Error, RateLimitedLog
 from ..._portable.format import EXACT
 from .._common.adapters import LoadedAdapters
 from .._common.hosts import Host, Relay
-from .._common.messages import EndedSaves, Geometry, Plan, RankId, Transfer
+from .._common.messages import MARKS, EndedSaves, Geometry, Plan, RankId, Transfer
 from .._start.config import Options, fails_by_block
 from .cell_slots import CellSlots
 from .copies import Copy, begin
@@ -135,6 +135,8 @@ class Worker:
         self._failed_block_ids: set[int] = set()
         self._log = RateLimitedLog()
         self._staging_reason: str | None = None
+        self._verifies_loads = options.layerwise_loads
+        self.reregister()
 
     def unregister(self) -> None:
         """Lets vLLM free or remap GPU memory. Transfers miss until reregister()."""
@@ -145,6 +147,8 @@ class Worker:
 
     def reregister(self) -> None:
         self._slots.reregister()
+        if self._verifies_loads:
+            self._slots.open_checks()
 
     # Loads.
 
@@ -450,10 +454,17 @@ class Worker:
         ):
             return Copy([], len(hashes), 0)
         operations: list[Operation] = []
+        block_bytes, check = geometry.bytes_of(self._rank, slots), None
+        if kind == "load" and group != MARKS:
+            check = self._slots.checks.plan(slots, block_ids, block_bytes)
         try:
             if host:
                 blocks = host.namespaces[group]
-                restore = functools.partial(blocks.start_restore, at_once=self._skips_stream)
+                restore = functools.partial(
+                    blocks.start_restore,
+                    at_once=self._skips_stream,
+                    checksums=check.checksums if check else None,
+                )
                 save = functools.partial(blocks.start_save, drop_mark=self._drop_mark)
                 start = restore if kind == "load" else save
                 keys, ids = geometry.stored_keys(hashes), self._slots.stored_ids(block_ids)
@@ -463,7 +474,7 @@ class Worker:
             self._log.warn("cannot start a transfer: %s", error)
             while operations:
                 operations.pop().close()
-        return Copy(operations, len(hashes), geometry.bytes_of(self._rank, slots), geometry.parts)
+        return Copy(operations, len(hashes), block_bytes, geometry.parts, check)
 
     def _finish(self, kind: str, copies: list[Copy], started_s: float) -> int:
         leading, nbytes, whole = 0, 0, True
@@ -484,7 +495,8 @@ class Worker:
             if len(copy.operations) > 1:  # Otherwise a sliding lease would be read for each.
                 for operation in copy.operations:
                     operation.send()
-            return min((each.wait() or 0 for each in copy.operations), default=0) // copy.parts
+            blocks = min((each.wait() or 0 for each in copy.operations), default=0) // copy.parts
+            return self._slots.checks.count_correct(copy.check, blocks) if copy.check else blocks
         except Error as error:
             self._log.warn("a transfer failed: %s", error)
             return 0

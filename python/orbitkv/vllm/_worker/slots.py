@@ -17,6 +17,7 @@ from .._internals.release import cache_groups, context_ranks, layer_specs, max_s
 from .._start.config import Options
 from .._start.identity import cache_identity
 from .._start.kv_layout import SMALL_COPY_BYTES
+from .checks import Checks
 from .memory import Memory
 
 if TYPE_CHECKING:
@@ -81,6 +82,13 @@ class Slots:
         )
         # Whether a load may arrive layer by layer during a pass. Small pieces arrive together.
         self.waits_for_layers = self.has_hooks and bool(self.layers)
+        self.checks = Checks()
+
+    def open_checks(self) -> None:
+        """Lets this rank verify its loads, until unregister()."""
+        if self._memory and self._memory.on_gpu and self.slot_of:
+            spans = [self._span(0, range(slot, slot + 1)) for slot in range(self.count)]
+            self.checks.open([self._memory.pieces[span] for span in spans], self._memory.device)
 
     def _gains_from_layers(self) -> bool:
         """On a CPU, a copy would only take cores from the pass beside it."""
@@ -100,6 +108,7 @@ class Slots:
 
     def unregister(self) -> None:
         if self._memory and self._memory.on_gpu:
+            self.checks.close()
             self._memory.close()
             self._memory = None
             self._layouts.clear()

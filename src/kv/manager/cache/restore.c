@@ -62,6 +62,9 @@ static void restore_step(struct restore *r) {
     r->slide.tried = false;
     struct oc_kv_target target = r->target;
     target.later_blocks += rest.count - r->copying;
+    if (target.checksums != NULL) {
+        target.checksums += r->blocks;
+    }
     oc_kv_restore_resident(r->cache, r->slide.ns, oc_kv_keys_take(&rest, r->copying), &target,
                            r->ids + r->blocks, &r->copy);
 }

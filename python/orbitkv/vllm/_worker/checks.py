@@ -1,0 +1,86 @@
+"""Verifies large loads on the GPU. The manager would need a core for each 5 to 10 GB/s."""
+
+from __future__ import annotations
+
+import ctypes
+import logging
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+import numpy as np
+
+from ..._client.layout import Piece
+
+if TYPE_CHECKING:
+    import torch
+
+    from .crc import SlotCrcs
+
+# The manager verifies a smaller copy on a few cores, while the GPU moves it.
+_MIN_BYTES = 32 << 20
+
+_logger = logging.getLogger("orbitkv")
+
+
+class Check(NamedTuple):
+    """Of one restore, which fills `checksums`."""
+
+    crcs: SlotCrcs
+    slots: range
+    block_ids: list[int]
+    checksums: ctypes.Array[ctypes.c_uint32]
+
+
+class Checks:
+    def __init__(self) -> None:
+        self._crcs: SlotCrcs | None = None
+        self._is_trusted = True
+
+    def open(self, slots: Sequence[Sequence[Piece]], device: torch.device) -> None:
+        """Compiles the kernel. If that is not possible, the manager verifies every load."""
+        if self._crcs or not self._is_trusted:
+            return
+        try:
+            from .crc import STEP_BYTES, SlotCrcs
+
+            table = [[_place(piece) for piece in slot] for slot in slots]
+            if all(size % STEP_BYTES == 0 for slot in table for *_, size in slot):
+                self._crcs = SlotCrcs(table, device)
+        except Exception as error:
+            self._give_up(f"its kernel cannot run: {error!r}")
+
+    def close(self) -> None:
+        self._crcs = None
+
+    def _give_up(self, reason: str) -> None:
+        self._crcs, self._is_trusted = None, False
+        _logger.warning("OrbitKV leaves the checksums of loads to the manager, because %s", reason)
+
+    def plan(self, slots: range, block_ids: list[int], block_bytes: int) -> Check | None:
+        crcs = self._crcs
+        if crcs is None or len(block_ids) * block_bytes < _MIN_BYTES:
+            return None
+        return Check(crcs, slots, block_ids, (ctypes.c_uint32 * len(block_ids))())
+
+    def count_correct(self, check: Check, blocks: int) -> int:
+        """How many of the leading `blocks` are correct, up to the first that is not."""
+        expected = np.frombuffer(check.checksums, np.uint32)[:blocks]
+        if not expected.any():
+            return blocks
+        weights = np.arange(1, 2 * len(check.slots), 2, dtype=np.uint32)
+        try:
+            found = check.crcs.compute(check.slots, check.block_ids[:blocks]) @ weights
+        except Exception as error:
+            self._give_up(f"its kernel has failed: {error!r}")
+            return 0
+        (wrong,) = np.nonzero((found != expected) & (expected != 0))
+        if not wrong.size:
+            return blocks
+        # The manager then finds the block at its next load, and drops it.
+        self._give_up("a block has arrived with a wrong checksum; the memory may be faulty")
+        return int(wrong[0])
+
+
+def _place(piece: Piece) -> tuple[int, int, int]:
+    tensor: torch.Tensor = piece.buffer
+    return tensor.data_ptr() + piece.offset, piece.stride or piece.nbytes, piece.nbytes
