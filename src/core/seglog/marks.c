@@ -118,6 +118,9 @@ bool oc_marks_note(struct oc_marks *m, const struct oc_replacement *r) {
         return true;
     }
     if (!is_stored(m, r->key, r->from, r->expired_s)) {
+        if (m->was_crowded && r->from == OC_MARKS_ALL && r->expired_s == 0) {
+            widen(&m->earlier_range, OC_MARKS_ALL, r->version);
+        }
         m->asked = m->begun + 1;
         return false;
     }
@@ -233,7 +236,11 @@ bool oc_marks_tick(struct oc_marks *m, uint64_t durable_version, uint64_t now_ns
     if (m->newest != m->seen) {
         m->seen = m->newest;
         m->seen_ns = now_ns;
+        if (m->range.from == OC_MARKS_ALL) {
+            m->crowded_until_ns = now_ns + INTERVAL_NS;
+        }
     }
+    m->was_crowded = now_ns < m->crowded_until_ns;
     if (m->newest <= durable_version && now_ns >= m->seen_ns + QUIET_NS && !m->updating) {
         m->interval_ns = now_ns;
         return oc_marks_clear(m, durable_version);

@@ -59,6 +59,9 @@ struct oc_marks {
     uint64_t asked_before; /* when this interval began */
     unsigned slow_updates; /* in a row */
     uint64_t seen, seen_ns, interval_ns;
+    /* A burst has needed the mark for all versions. Until then, the next one starts with it. */
+    uint64_t crowded_until_ns;
+    bool was_crowded;
 };
 
 /* Part of the disk format. */

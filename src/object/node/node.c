@@ -584,13 +584,10 @@ static bool end_calls(struct ocache_local_node *n, uint64_t timeout_ms) {
 
 /* This sync has no deadline: without it, a reboot can empty the node. */
 static void await_stop_sync(struct ocache_local_node *n) {
-    bool syncs = n->objects != NULL;
-
     pthread_mutex_lock(&n->lock);
-    while (syncs && n->background_started && !n->background_ended) {
-        uint64_t look_ns = oc_node_now_ns(n) + STOP_SYNC_LOOK_MS * OC_NS_PER_MS;
-
-        syncs = oc_node_wait(n, look_ns) || oc_objects_syncs_for_stop(n->objects);
+    while (n->loaded && !n->background_ended && oc_objects_owes_stop_sync(n->objects)) {
+        /* Only the end of the thread signals, so this looks again after the timeout. */
+        (void)oc_node_wait(n, oc_node_now_ns(n) + STOP_SYNC_LOOK_MS * OC_NS_PER_MS);
     }
     pthread_mutex_unlock(&n->lock);
 }

@@ -21,9 +21,9 @@ struct oc_replaced {
     /* The start has found these marks after lost writes. Until the values that they cover are
      * dropped durably, every start must find the same. Under clock_mu. */
     struct oc_mark_set lost;
-    _Atomic bool stopping;   /* every write is synced before it is acknowledged */
-    _Atomic bool stop_syncs; /* oc_objects_sync_for_stop is at work */
-    bool stop_is_synced;     /* the tick's */
+    _Atomic bool stopping;       /* every write is synced before it is acknowledged */
+    _Atomic bool stop_has_tried; /* oc_objects_sync_for_stop has ended, perhaps with a failure */
+    bool stop_is_synced;         /* the tick's */
 };
 
 /* True: no write that was appended so far needs oc_replaced_note. Call it only for a write that

@@ -396,9 +396,9 @@ struct oc_seglog {
     uint64_t clock_at_ns;           /* when that was tried */
     struct oc_log_pos clock_marked; /* CLOCK says that this much is durable */
     bool clock_safe;                /* a power loss would take no acknowledged write */
-    bool clock_uneven;              /* only the newer slot has the present marks */
-    bool clock_detailed;            /* the directory has OC_FORMAT_DETAILED */
-    uint32_t clock_damage;          /* a digest of the last damage that was reported */
+    uint64_t clock_even_at_ns; /* not 0: only the newer slot has the present marks, until then */
+    bool clock_detailed;       /* the directory has OC_FORMAT_DETAILED */
+    uint32_t clock_damage;     /* a digest of the last damage that was reported */
 
     struct oc_salvage {
         pthread_mutex_t mu; /* a leaf; held across a small write */

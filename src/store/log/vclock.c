@@ -29,6 +29,8 @@
 #define ODD_MAGIC  UINT64_C(0x3144444f434f) /* "OCODD1" */
 #define PUT_MAGIC  UINT64_C(0x31545550434f) /* "OCPUT1" */
 #define MARK_EVERY (5 * OC_NS_PER_S)
+/* If the other slot were written at once, a client's next key would wait for two syncs. */
+#define EVEN_AFTER_NS (100 * OC_NS_PER_MS)
 
 #define REPLACED_MAGIC UINT64_C(0x31504552434f) /* "OCREP1" */
 #define EXPIRED_MAGIC  UINT64_C(0x31505845434f) /* "OCEXP1" */
@@ -244,7 +246,7 @@ static int write_slot(struct oc_seglog *log, uint64_t ceiling, struct oc_log_pos
 /* clock_mu held. Makes `ceiling` durable, and that the log is so up to `durable`. */
 static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_pos durable,
                        struct oc_error *err) {
-    log->clock_uneven = false;
+    log->clock_even_at_ns = 0;
     if (!oc_replaced_begin_update(log)) {
         return write_slot(log, ceiling, durable, NULL, err);
     }
@@ -255,8 +257,8 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
     if (rc == 0 && lacks_copy) {
         /* A full volume may have no page for the copy, but it has the other slot. */
         rc = write_slot(log, ceiling, durable, NULL, err);
-    } else {
-        log->clock_uneven = rc == 0;
+    } else if (rc == 0) {
+        log->clock_even_at_ns = oc_clock_now(log->cfg.clock).mono_ns + EVEN_AFTER_NS;
     }
     oc_replaced_end_update(log, rc == 0, began_ns);
     return rc;
@@ -283,8 +285,9 @@ int oc_vclock_renew(struct oc_seglog *log, uint64_t ceiling, struct oc_log_pos d
 
     pthread_mutex_lock(&log->clock_mu);
     bool unmarked = oc_log_pos_compare(durable, log->clock_marked) > 0;
-    if (atomic_exchange(&log->clock_due, false) || log->clock_uneven ||
-        ceiling > log->clock_ceiling || (unmarked && now_ns >= log->clock_at_ns + MARK_EVERY)) {
+    bool uneven = log->clock_even_at_ns != 0 && now_ns >= log->clock_even_at_ns;
+    if (atomic_exchange(&log->clock_due, false) || uneven || ceiling > log->clock_ceiling ||
+        (unmarked && now_ns >= log->clock_at_ns + MARK_EVERY)) {
         rc = write_clock(log, ceiling > log->clock_ceiling ? ceiling : log->clock_ceiling, durable,
                          NULL);
     }

@@ -102,8 +102,9 @@ void oc_objects_close(struct oc_objects *s, bool clean);
  * second BLOCKS. */
 void oc_objects_begin_stop(struct oc_objects *s);
 void oc_objects_sync_for_stop(struct oc_objects *s);
-/* That sync is running. A process that exits now gives up its promise. No lock. */
-bool oc_objects_syncs_for_stop(struct oc_objects *s);
+/* That sync has not ended, or not even begun. A process that exits now gives up its promise. No
+ * lock. */
+bool oc_objects_owes_stop_sync(struct oc_objects *s);
 
 /* Periodic work: interval syncs, deferred unlinks, checkpoints, expiry sweep, version ceiling. Call
  * about every 100 ms from ONE background thread. BLOCKS. */

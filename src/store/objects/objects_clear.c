@@ -210,6 +210,7 @@ static int write_tombstones(struct marked *m) {
 static int delete_marked(struct marked m) {
     struct oc_objects *s = m.s;
 
+    s->syncs_later = true;
     for (unsigned i = 0; i < s->shard_count && m.rc == 0; i++) {
         oc_index_cursor_reset(s->dump);
         do {
@@ -223,6 +224,7 @@ static int delete_marked(struct marked m) {
     }
     int rc = m.rc != 0 ? m.rc : write_tombstones(&m);
 
+    s->syncs_later = false;
     oc_drops_free(m.drops);
     return rc != 0 ? rc : oc_seglog_sync(&s->log, NULL);
 }

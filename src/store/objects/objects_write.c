@@ -316,7 +316,7 @@ static bool append(struct oc_objects *s, struct oc_batch *b, bool may_wait) {
             w->result = oc_reclaim_refused(s);
         }
     }
-    if (s->cfg.sync == OC_SYNC_ALWAYS && !OC_PLANT(EARLY_ACK)) {
+    if (s->cfg.sync == OC_SYNC_ALWAYS && !s->syncs_later && !OC_PLANT(EARLY_ACK)) {
         int rc = oc_seglog_wait_durable(&s->log, end, epoch);
 
         oc_list_each (l, &b->writes) {

@@ -70,6 +70,7 @@ struct oc_upload_limit {
 struct oc_objects {
     uint32_t magic;
     bool loaded;
+    bool syncs_later; /* the start is deleting values, and syncs all their tombstones at once */
     struct oc_objects_config cfg;
     struct oc_seglog log;
     struct oc_shard *shards;

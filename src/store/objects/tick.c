@@ -60,14 +60,13 @@ void oc_objects_sync_for_stop(struct oc_objects *s) {
     struct oc_replaced *r = &s->log.replaced;
 
     if (atomic_load(&r->stopping) && !r->stop_is_synced) {
-        atomic_store(&r->stop_syncs, true);
         sync_for_stop(s);
-        atomic_store(&r->stop_syncs, false);
+        atomic_store(&r->stop_has_tried, true);
     }
 }
 
-bool oc_objects_syncs_for_stop(struct oc_objects *s) {
-    return atomic_load(&s->log.replaced.stop_syncs);
+bool oc_objects_owes_stop_sync(struct oc_objects *s) {
+    return atomic_load(&s->log.replaced.stopping) && !atomic_load(&s->log.replaced.stop_has_tried);
 }
 
 /* Due at their time, also while something long runs. */

@@ -211,6 +211,28 @@ static void test_a_start_that_fails_revives_no_expired_value(void **state) {
     }
 }
 
+static void test_a_start_syncs_its_deletions_together(void **state) {
+    struct rig r;
+    char key[32];
+
+    (void)state;
+    init(&r);
+    rig_open(&r);
+    for (unsigned i = 0; i < 40 * OC_RECLAIM_DROPS_MAX; i++) {
+        (void)snprintf(key, sizeof key, "%u", i);
+        assert_int_equal(rig_put_ttl(&r, key, 1, 1, oc_objects_time_s(r.s) + 10), 0);
+    }
+    r.wall_ns -= 60 * OC_NS_PER_S;
+    r.cfg.sync = OC_SYNC_ALWAYS;
+    r.sync = count_sync;
+    synced_rig = &r;
+    syncs_left = 1000;
+    rig_reopen(&r, false);
+    assert_int_equal(rig_stats(&r).keys, 0);
+    assert_in_range(1000 - syncs_left, 1, 30);
+    rig_done(&r);
+}
+
 static void test_a_torn_record_of_a_step_costs_no_more_than_the_step(void **state) {
     char path[512];
     struct rig r;
@@ -291,6 +313,7 @@ int main(void) {
         cmocka_unit_test(test_many_steps_back_keep_the_time_that_values_have_left),
         cmocka_unit_test(test_a_corrected_clock_revives_nothing_and_is_followed),
         cmocka_unit_test(test_a_crash_and_a_clock_far_behind_revive_no_expired_value),
+        cmocka_unit_test(test_a_start_syncs_its_deletions_together),
         cmocka_unit_test(test_a_crash_and_a_clock_a_little_behind_revive_no_expired_value),
         cmocka_unit_test(test_a_start_that_fails_revives_no_expired_value),
         cmocka_unit_test(test_a_torn_record_of_a_step_costs_no_more_than_the_step),

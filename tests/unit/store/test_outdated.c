@@ -133,6 +133,27 @@ static void test_a_few_keys_have_their_own_marks_and_more_mark_all(void **state)
     }
 }
 
+static void test_a_burst_soon_after_another_waits_once(void **state) {
+    struct rig r;
+
+    (void)state;
+    open_with_old_values(&r);
+    for (unsigned burst = 0; burst < 4; burst++) {
+        uint64_t updates = rig_stats(&r).mark_updates;
+
+        put_many(&r, "old", 100, 0);
+        assert_int_equal(rig_stats(&r).mark_updates - updates, burst == 0 ? OC_MARKS_KEYS + 1 : 1);
+        (void)sync_and_rest(&r);
+        rig_pass_ms(&r, 5000);
+        oc_objects_tick(r.s);
+    }
+    rig_pass_ms(&r, 5000);
+    oc_objects_tick(r.s);
+    put_many(&r, "old", 1, 0);
+    assert_int_equal(reboot(&r).keys, 999);
+    rig_done(&r);
+}
+
 static void test_hot_keys_do_not_keep_the_mark_of_a_burst(void **state) {
     struct rig r;
 
@@ -336,6 +357,7 @@ static void test_a_mark_outlasts_the_loss_of_any_page_of_the_clock_file(void **s
 
         put_many(&r, "old", keys, 0);
         if ((i & 2) != 0) {
+            rig_pass_ms(&r, 100);
             oc_objects_tick(r.s);
         }
         lose_clock_page(&r, page);
@@ -472,7 +494,9 @@ static void test_after_the_sync_for_a_stop_a_power_loss_costs_nothing(void **sta
     open_with_old_values(&r);
     put_many(&r, "old", 100, 0);
     oc_objects_begin_stop(r.s);
+    assert_true(oc_objects_owes_stop_sync(r.s));
     oc_objects_tick(r.s);
+    assert_false(oc_objects_owes_stop_sync(r.s));
     put_many(&r, "old", 2, 0);
     put_many(&r, "new", 1, 0);
     assert_true(oc_seglog_is_durable(&r.s->log, oc_seglog_end_pos(&r.s->log)));
@@ -677,6 +701,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_only_a_lost_overwrite_or_delete_drops_its_value),
         cmocka_unit_test(test_a_few_keys_have_their_own_marks_and_more_mark_all),
+        cmocka_unit_test(test_a_burst_soon_after_another_waits_once),
         cmocka_unit_test(test_hot_keys_do_not_keep_the_mark_of_a_burst),
         cmocka_unit_test(test_overwrites_of_unsynced_values_cost_no_older_one),
         cmocka_unit_test(test_refills_revive_no_expired_value_under_a_clock_that_is_behind),
