@@ -83,8 +83,11 @@ def _count_engines(instances: Iterable[str]) -> int:
     """Each vLLM engine has at most one scheduler here, and one worker of each rank. An SGLang rank
     has one more connection for each host pool, or for its linker's copies."""
     names = Counter(name for name in instances if not re.fullmatch(r"sglang-\d+-pool", name))
-    of_vllm = [names.pop(n) for n in list(names) if re.fullmatch(r"vllm-(scheduler|worker-.*)", n)]
-    return max(of_vllm, default=0) + names.total()
+    by_id: Counter[str] = Counter()  # Several engines can have one id.
+    for name in list(names):
+        if found := re.fullmatch(r"(vllm.*)-(scheduler|worker-.*)", name):
+            by_id[found[1]] = max(by_id[found[1]], names.pop(name))
+    return by_id.total() + names.total()
 
 
 def _figures(manager: Manager, status: dict[str, Any]) -> dict[str, Any]:

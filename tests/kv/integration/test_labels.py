@@ -84,8 +84,8 @@ def test_the_doctor_names_the_files_that_differ(kv, manager, tmp_path, model, ch
 
 
 def test_the_connections_of_one_vllm_count_as_one_engine(manager):
-    for engines in (1, 2):
+    for engines, engine_id in enumerate(("4f1c-9a02", "77b0-e3d5", "77b0-e3d5"), 1):
         for role in ("scheduler", "worker-0-0", "worker-0-1"):
-            manager.connect(instance=f"vllm-{role}")
+            manager.connect(instance=f"vllm-{engine_id}-{role}")
         (member,) = json.loads(run(manager, "status", "--json").stdout)["members"]
         assert member["engines"] == engines
