@@ -148,6 +148,18 @@ def test_recover_says_what_it_drops_and_can_keep_it(nodes):
     assert read(away[1]) == {b"kept"}
 
 
+def test_recover_says_so_if_it_drops_nothing(nodes):
+    survivor, *lost = nodes
+    form(nodes)
+    for node in lost:
+        node.kill()
+    wait_for(lambda: not survivor.ready(), 60, "the refusal")
+    cli = cli_of(survivor)
+    explain = ("cluster", "recover", "--dry-run")
+    wait_for(lambda: cli(*explain).returncode == 0, 60, "that it may recover")
+    assert cli.ok(*explain).decode().endswith("; the remaining nodes keep theirs.\n")
+
+
 def test_a_damaged_vote_file_is_noticed(nodes):
     first, second, third = nodes
     form(nodes)

@@ -132,7 +132,8 @@ static bool may_drop_values(const struct oc_members *m, const struct peer *peer)
 
 #define NAMES_MAX 160u
 
-static void list_names(const struct oc_members *m,
+/* Returns whether it has listed any. */
+static bool list_names(const struct oc_members *m,
                        bool (*is_listed)(const struct oc_members *m, const struct peer *peer),
                        char ret[NAMES_MAX]) {
     static const char more[] = ", ...";
@@ -145,11 +146,12 @@ static void list_names(const struct oc_members *m,
         }
         if (len + 2 + oc_min(peer->seat->id.len, 64) + sizeof more > NAMES_MAX) {
             memcpy(ret + len, more, sizeof more);
-            return;
+            return true;
         }
         len += (size_t)snprintf(ret + len, NAMES_MAX - len, "%s%.64s", len > 0 ? ", " : "",
                                 (const char *)peer->seat->id.p);
     }
+    return len > 0;
 }
 
 void oc_replica_explain_recovery(struct oc_replica *r, char ret[OC_REPLICA_REASON_MAX]) {
@@ -162,13 +164,19 @@ void oc_replica_explain_recovery(struct oc_replica *r, char ret[OC_REPLICA_REASO
 
     ret[0] = 0;
     if (possible && oc_has_table(m)) {
-        list_names(m, is_lost, lost);
-        list_names(m, may_drop_values, dropping);
-        (void)snprintf(ret, OC_REPLICA_REASON_MAX,
-                       "it removes %s, and loses the values that have no other replica; without "
-                       "--keep-values, %s may drop all values, because a removed node may have "
-                       "overwritten them",
-                       lost, dropping);
+        (void)list_names(m, is_lost, lost);
+        if (list_names(m, may_drop_values, dropping)) {
+            (void)snprintf(ret, OC_REPLICA_REASON_MAX,
+                           "it removes %s, and loses the values that have no other replica; "
+                           "without --keep-values, %s may drop all values, because a removed node "
+                           "may have overwritten them",
+                           lost, dropping);
+        } else {
+            (void)snprintf(ret, OC_REPLICA_REASON_MAX,
+                           "it removes %s, and loses the values that have no other replica; the "
+                           "remaining nodes keep theirs",
+                           lost);
+        }
     } else if (possible) {
         (void)snprintf(ret, OC_REPLICA_REASON_MAX,
                        "it founds a cluster of the nodes that answer; the others lose their values "
