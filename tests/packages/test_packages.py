@@ -102,6 +102,8 @@ def boot(root, script, tmp_path):
     initrd = tmp_path / "initrd"
     (kernel,) = ROOT.glob(".deps/kernel/boot/vmlinuz-*")
     options = "console=ttyS0 quiet panic=-1 mitigations=off norandmaps rdinit=/sbin/init"
+    # On a busy host, the kernel misses the first timer ticks, and would panic.
+    options += " no_timer_check"
     options += f" systemd.run=/root/{script} systemd.default_timeout_start_sec=3600"
     options += " systemd.run_success_action=reboot-immediate"
     options += " systemd.run_failure_action=reboot-immediate"
