@@ -16,7 +16,7 @@ echo 'APT::Get::Assume-Yes "true";' >/etc/apt/apt.conf.d/yes
 # shellcheck source=/dev/null
 . ./quick-start.sh >shown
 is 3 grep -c 'hello, world' shown
-is '127.0.0.1:6379 127.0.0.1:9000 127.0.0.1:9001' listeners
+is '127.0.0.1:6379 127.0.0.1:9000 127.0.0.1:9001 [::1]:9000 [::1]:9001' listeners
 is 403 curl -s -o /dev/null -w '%{http_code}' -H 'Host: other.example' http://127.0.0.1:9001/v1/objects
 is ocache stat -c %U "/proc/$(pid_of ocache)"
 systemctl is-enabled ocache
