@@ -1,5 +1,5 @@
 apiVersion: v2
 name: orbitkv
 description: A manager of the KV cache for LLM inference on each chosen node
-version: 0.8.0
-appVersion: 0.8.0
+version: 0.9.0
+appVersion: 0.9.0
