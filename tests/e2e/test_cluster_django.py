@@ -78,11 +78,12 @@ def add_nodes(tmp_path, monkeypatch):
 
 
 def test_django_on_a_cluster_with_tls_and_on_a_node_with_a_later_certificate(add_nodes):
-    start_node, issue_certificate = blocks((GUIDE, "Secure a cluster"), "sh")
+    start_node, show_topology, issue_certificate = blocks((GUIDE, "Secure a cluster"), "sh")
     [caches] = blocks(("reference/object/frameworks",), "python")
     for command, _ in console_steps(GUIDE, "Create the secrets"):
         shell(command)
     add_nodes(start_node, 1, 2, 3)
+    assert "node3" in "".join(shell(show_topology))
     shell("python -m django startproject shop .")
     settings = Path("shop/settings.py")
     settings.write_text(settings.read_text() + caches)

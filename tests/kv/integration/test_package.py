@@ -297,7 +297,7 @@ def test_a_signal_during_a_start_leaves_no_operation_that_outlives_its_memory(ma
     script = """
         import contextlib, gc, signal
         signal.signal(signal.SIGTERM, lambda *_: exit())
-        start = orbitkv._client.native.library().orbitkv_restore_start
+        start = orbitkv._client.native.library().orbitkv_restore_unverified_start
         start.errcheck = lambda *_: signal.raise_signal(signal.SIGTERM)  # as the call returns
         assert blocks.save([b"key"], b"1234") == 1
         layout = orbitkv.Layout([orbitkv.Piece(cache.allocate(4), 4)])
