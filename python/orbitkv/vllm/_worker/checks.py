@@ -5,7 +5,7 @@ from __future__ import annotations
 import ctypes
 import logging
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, cast
 
 import numpy as np
 
@@ -64,7 +64,7 @@ class Checks:
 
     def count_correct(self, check: Check, blocks: int) -> int:
         """How many of the leading `blocks` are correct, up to the first that is not."""
-        expected = np.frombuffer(check.checksums, np.uint32)[:blocks]
+        expected = np.ctypeslib.as_array(check.checksums)[:blocks]
         if not expected.any():
             return blocks
         weights = np.arange(1, 2 * len(check.slots), 2, dtype=np.uint32)
@@ -82,5 +82,5 @@ class Checks:
 
 
 def _place(piece: Piece) -> tuple[int, int, int]:
-    tensor: torch.Tensor = piece.buffer
+    tensor = cast("torch.Tensor", piece.buffer)
     return tensor.data_ptr() + piece.offset, piece.stride or piece.nbytes, piece.nbytes
