@@ -2,7 +2,7 @@
 
 import pytest
 from engines import TOKEN_BYTES, Engine, private_network
-from kvharness import Deployment, wait_for
+from kvharness import Deployment, flip_pool_bytes, wait_for
 from kvrequests import Line, lines, logged
 
 BLOCK = 32
@@ -259,7 +259,7 @@ def test_a_failed_layerwise_load_reaches_no_request_and_no_cache(layerwise, abor
     engine.call("zero_kv_cache")
     first = hold_lease(engine, manager, prompt)
     engine.call("add", prompt)
-    assert manager.post("/cache/drop?namespace=all")[0] == 200
+    flip_pool_bytes(manager, step_bytes=64 << 10)
     failures = engine.log().count("Recovered from KV load failure")
     engine.call("step")
     assert engine.log().count("Recovered from KV load failure") == failures + 1

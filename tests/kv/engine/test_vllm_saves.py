@@ -8,6 +8,7 @@ import pytest
 from engines import DEADLINE_S, Vllm, connector_config, private_network, tokens
 from kinds import config_of
 from kvharness import Deployment
+from kvssd import empty_pool
 from sharing import LOADED, SAVED
 
 RESIDENT = "orbitkv_cache_resident_blocks"
@@ -109,7 +110,7 @@ def test_loaded_blocks_are_not_saved_again_but_computed_once_they_are_lost(kv):
     run(engine, prompt)
     assert engine.generate(prompt)[0]["cached"] == 288
     engine.call("drain")
-    assert manager.post("/cache/drop?namespace=all")[0] == 200
+    empty_pool(manager)
     # vLLM still has the nine loaded blocks, and computes three more.
     assert engine.generate(tokens(1, 400), max_tokens=10)[0]["cached"] == 288
     engine.call("drain")
