@@ -40,7 +40,7 @@ def site(tmp_path_factory):
         for number, manager in enumerate(managers, 1):
             connector = connector_config(manager.socket, **patient)
             port = kv.reserve_port()
-            events = shlex.split(command_with("--kv-events-config"))[-1].replace("5557", str(port))
+            events = shlex.split(command_with("tcp://*:5557"))[-1].replace("5557", str(port))
             site.addresses[f"10.0.0.{number}:5557"] = f"127.0.0.1:{port}"
             engine = Server(kv, f"vllm{number}", connector, kv_events_config=events, **options)
             site.engines.append(engine)
