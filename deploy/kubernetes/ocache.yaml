@@ -1,4 +1,5 @@
 # A cluster of three nodes; deploy/helm/ocache/README.md says how to operate it.
+# It needs the Secret ocache-tokens. To let every pod use the cache instead, delete the three lines marked "tokens".
 #
 # Where nodes find each other: one address for each pod, also of those that are not ready yet, since they are JOINING.
 apiVersion: v1
@@ -130,6 +131,7 @@ spec:
             - -gossip-label-mode=accept
             # A name that stays when the pod comes back with another address.
             - -advertise-addr=$(POD_NAME).ocache-nodes.$(POD_NAMESPACE).svc:9000
+            - -auth-token-file=/etc/ocache/tokens/tokens # tokens
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -181,6 +183,9 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /data}
+            - {name: tokens, mountPath: /etc/ocache/tokens, readOnly: true} # tokens
+      # 288 is the mode 0440.
+      volumes: [{name: tokens, secret: {secretName: ocache-tokens, defaultMode: 288}}] # tokens
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -75,6 +75,9 @@ EVERYTHING = {
 
 
 def helm(*args, values=None):
+    """The object cache's chart needs no tokens, unless `values` say so."""
+    if DEPLOY / "helm/ocache" in args:
+        values = {"requireTokens": False, **(values or {})}
     command = [Path(ROOT, ".deps/bin/helm"), *args, "--values=-"]
     text = yaml.safe_dump(values or {})
     return subprocess.run(
@@ -304,11 +307,20 @@ def test_the_memory_limit_has_room_for_the_engines_of_a_large_host():
 def test_the_defaults_are_the_plain_manifests(chart):
     helm_only = ("app.kubernetes.io/instance", "checksum/config", "image", "imagePullPolicy")
     plain = by_name((DEPLOY / PLAIN[chart]).read_text())
-    values = NAMED_ETCD if chart == "orbitkv" else {}
+    values = NAMED_ETCD if chart == "orbitkv" else {"secrets": {"tokens": "ocache-tokens"}}
     assert without(render(chart, values), helm_only) == without(plain, helm_only)
     about = yaml.safe_load((DEPLOY / "helm" / chart / "Chart.yaml").read_text())
     version = re.search(r"^  version: '(.+)'", Path(ROOT, "meson.build").read_text(), re.M)[1]
     assert about["version"] == about["appVersion"] == version
+
+
+def test_the_object_cache_needs_tokens_by_default():
+    command = [Path(ROOT, ".deps/bin/helm"), "template", DEPLOY / "helm/ocache"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode != 0 and "or set requireTokens=false" in done.stderr
+    assert "-auth-token-file=" in subprocess.check_output(
+        [*command, "--set=secrets.tokens=mine"], text=True, timeout=120
+    )
 
 
 @pytest.mark.parametrize(

@@ -68,6 +68,8 @@ class Namespace:
             "image": {"tag": tag},
             "resources": {"requests": {"cpu": "10m", "memory": "64Mi"}},
         }
+        if charts / chart == CHARTS / "ocache" and "tokens" not in values.get("secrets", {}):
+            values["requireTokens"] = False
         self.run("helm", "install", chart, charts / chart, "-f-", *flags, stdin=json.dumps(values))
 
     def upgrade(self, chart, setting):

@@ -22,7 +22,10 @@ service: {ipFamilyPolicy: "", ipFamilies: []}
 # The Redis protocol.
 resp: {enabled: false}
 
-# Names of existing Secrets. Without them, every pod in the Kubernetes cluster can use the cache.
+# The chart fails without secrets.tokens. With false, it installs a cache that every pod in the Kubernetes cluster
+# can read and write, unless you protect it in another way.
+requireTokens: true
+# Names of existing Secrets.
 secrets:
   # Key "tokens": bearer tokens.
   tokens: ""

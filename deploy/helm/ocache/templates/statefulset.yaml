@@ -4,6 +4,9 @@
 {{- if ne (len (uniq $used)) (len $used) }}
 {{- fail "ports.grpc, ports.http, ports.gossip and, if resp.enabled is set, ports.resp must differ" }}
 {{- end }}
+{{- if and .Values.requireTokens (not .Values.secrets.tokens) }}
+{{- fail "secrets.tokens is not set, so every pod could read and delete all values. Set it to a Secret with the key \"tokens\", or set requireTokens=false. A release that runs without tokens needs a full stop to turn them on: see the chart's README." }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
