@@ -120,7 +120,7 @@ class Pair:
             assert host.manager.metric("orbitkv_gpu_staging_engines") == 0
             assert host.manager.metric("orbitkv_gpu_copy_failures_total") == 0
             assert is_damaged or not host.manager.metric("orbitkv_cache_block_corruptions_total")
-            assert is_damaged or REHEARSAL or "leaves the checksums" not in host.server.log()
+            assert REHEARSAL or "leaves the checksums" not in host.server.log()
 
 
 @pytest.fixture(scope="module")
@@ -271,13 +271,13 @@ def settled_prompt(host):
 
 
 def test_dense_hits_with_flipped_bits_are_misses(pair):
-    """One engine has verified its own loads until now. Afterwards both managers do."""
+    """One engine verifies its own loads."""
     for host in pair.hosts.values():
         prompt = settled_prompt(host)
         flip_pool_bytes(host.manager, step_bytes=pair.model.bytes_of(1))
         assert ask(host.server, prompt).token_times_s
-    assert pair.hosts["ipc"].manager.metric("orbitkv_cache_block_corruptions_total")
-    assert REHEARSAL or "arrived with a wrong checksum" in pair.hosts["descriptors"].server.log()
+        assert host.manager.metric("orbitkv_cache_block_corruptions_total")
+    assert REHEARSAL or "with a wrong checksum" in pair.hosts["descriptors"].server.log()
     pair.audit(is_damaged=True)
 
 

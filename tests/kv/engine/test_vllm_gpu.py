@@ -148,9 +148,14 @@ def test_the_engine_verifies_loads_and_finds_a_flipped_bit(tmp_path, monkeypatch
         assert manager.metric("orbitkv_load_verified_bytes_total") == 0
         assert "leaves the checksums" not in engine.log()
         flip_pool_bytes(manager, step_bytes=BLOCK_BYTES)
-        assert [ask_afresh() for _ in range(3)] == [right] * 3
-        assert "a block has arrived with a wrong checksum" in engine.log()
+        assert ask_afresh() == right
+        assert "with a wrong checksum" in engine.log()
         assert manager.metric("orbitkv_cache_block_corruptions_total") == 2
+        names = "orbitkv_load_bytes_total", "orbitkv_load_verified_bytes_total"
+        loaded, verified = map(manager.metric, names)
+        assert ask_afresh() == right
+        assert list(map(manager.metric, names)) == [loaded + 2 * BLOCK_BYTES, verified]
+        assert "leaves the checksums" not in engine.log()
 
 
 @pytest.mark.long

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import ctypes
 import logging
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, NamedTuple, cast
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import numpy as np
 
@@ -22,6 +22,10 @@ _MIN_BYTES = 32 << 20
 _logger = logging.getLogger("orbitkv")
 
 
+# Restores the blocks at these positions of a load, verified by the manager. Returns their count.
+Repeat = Callable[[list[int]], int]
+
+
 class Check(NamedTuple):
     """Of one restore, which fills `checksums`."""
 
@@ -29,6 +33,7 @@ class Check(NamedTuple):
     slots: range
     block_ids: list[int]
     checksums: ctypes.Array[ctypes.c_uint32]
+    repeat: Repeat
 
 
 class Checks:
@@ -56,29 +61,38 @@ class Checks:
         self._crcs, self._is_trusted = None, False
         _logger.warning("OrbitKV leaves the checksums of loads to the manager, because %s", reason)
 
-    def plan(self, slots: range, block_ids: list[int], block_bytes: int) -> Check | None:
+    def plan(
+        self, slots: range, block_ids: list[int], block_bytes: int, repeat: Repeat
+    ) -> Check | None:
         crcs = self._crcs
         if crcs is None or len(block_ids) * block_bytes < _MIN_BYTES:
             return None
-        return Check(crcs, slots, block_ids, (ctypes.c_uint32 * len(block_ids))())
+        return Check(crcs, slots, block_ids, (ctypes.c_uint32 * len(block_ids))(), repeat)
 
     def count_correct(self, check: Check, blocks: int) -> int:
         """How many of the leading `blocks` are correct, up to the first that is not."""
-        expected = np.ctypeslib.as_array(check.checksums)[:blocks]
+        wrong = self._find_wrong(check, np.arange(blocks))
+        if wrong and self._is_trusted:
+            _logger.warning("OrbitKV has loaded %d blocks with a wrong checksum", len(wrong))
+            # The manager drops those that are damaged in its pool. A pass that has stopped waiting
+            # for a load may also have written to its last block.
+            if check.repeat(wrong) == len(wrong) and self._find_wrong(check, np.array(wrong)):
+                self._give_up("its kernel rejects blocks that the manager has found intact")
+        return wrong[0] if wrong else blocks
+
+    def _find_wrong(self, check: Check, positions: Any) -> list[int]:
+        """Of an array of positions in the load. A checksum of 0 needs no check."""
+        expected = np.ctypeslib.as_array(check.checksums)[positions]
         if not expected.any():
-            return blocks
+            return []
         weights = np.arange(1, 2 * len(check.slots), 2, dtype=np.uint32)
+        block_ids = np.array(check.block_ids)[positions].tolist()
         try:
-            found = check.crcs.compute(check.slots, check.block_ids[:blocks]) @ weights
+            found = check.crcs.compute(check.slots, block_ids) @ weights
         except Exception as error:
             self._give_up(f"its kernel has failed: {error!r}")
-            return 0
-        (wrong,) = np.nonzero((found != expected) & (expected != 0))
-        if not wrong.size:
-            return blocks
-        # The manager then finds the block at its next load, and drops it.
-        self._give_up("a block has arrived with a wrong checksum; the memory may be faulty")
-        return int(wrong[0])
+            return list(positions.tolist())
+        return list(positions[(found != expected) & (expected != 0)].tolist())
 
 
 def _place(piece: Piece) -> tuple[int, int, int]:

@@ -7,8 +7,9 @@ import time
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from ..._client.cache import Operation
+from ..._client.cache import Namespace, Operation
 from ..._client.errors import Error
+from ..._client.layout import Layout
 from .checks import Check
 
 
@@ -18,6 +19,20 @@ class Copy(NamedTuple):
     block_bytes: int  # 0 if the copy is left to other ranks
     parts: int = 1  # see Geometry
     check: Check | None = None  # of a load that the manager does not verify
+
+
+def restore_some(
+    blocks: Namespace,
+    keys: list[bytes],
+    layouts: list[Layout],
+    ids: list[int],
+    positions: list[int],
+) -> int:
+    """Repeats part of a load that has ended and still holds its destination."""
+    (layout,) = layouts
+    keys, ids = [keys[n] for n in positions], [ids[n] for n in positions]
+    with blocks.start_restore(keys, layout, ids, at_once=True) as operation:
+        return operation.wait() or 0
 
 
 def begin(copies: Iterable[Copy]) -> float:

@@ -95,6 +95,8 @@ class SlotCrcs:
 
     def compute(self, slots: range, block_ids: list[int]) -> Any:
         """An array with a row for each block. Any thread may call it."""
+        # A new thread is on GPU 0, where leaving the block below would create a context.
+        torch.cuda.set_device(self._stream.device)
         with torch.cuda.stream(self._stream):
             ids = torch.tensor(block_ids, dtype=torch.int64, pin_memory=True)
             crcs = torch.empty(len(ids), len(slots), dtype=torch.uint32, pin_memory=True)

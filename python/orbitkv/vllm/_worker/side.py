@@ -28,7 +28,7 @@ from .._common.hosts import Host, Relay
 from .._common.messages import MARKS, EndedSaves, Geometry, Plan, RankId, Transfer
 from .._start.config import Options, fails_by_block
 from .cell_slots import CellSlots
-from .copies import Copy, begin
+from .copies import Copy, begin, restore_some
 from .pass_loads import PassLoad, PassLoads, Stage, in_order
 from .slots import Slots
 
@@ -455,11 +455,14 @@ class Worker:
             return Copy([], len(hashes), 0)
         operations: list[Operation] = []
         block_bytes, check = geometry.bytes_of(self._rank, slots), None
-        if kind == "load" and group != MARKS:
-            check = self._slots.checks.plan(slots, block_ids, block_bytes)
         try:
             if host:
                 blocks = host.namespaces[group]
+                keys, ids = geometry.stored_keys(hashes), self._slots.stored_ids(block_ids)
+                layouts = self._slots.layouts(geometry, self._rank, slots)
+                if kind == "load" and group != MARKS:
+                    repeat = functools.partial(restore_some, blocks, keys, layouts, ids)
+                    check = self._slots.checks.plan(slots, block_ids, block_bytes, repeat)
                 restore = functools.partial(
                     blocks.start_restore,
                     at_once=self._skips_stream,
@@ -467,8 +470,7 @@ class Worker:
                 )
                 save = functools.partial(blocks.start_save, drop_mark=self._drop_mark)
                 start = restore if kind == "load" else save
-                keys, ids = geometry.stored_keys(hashes), self._slots.stored_ids(block_ids)
-                for layout in self._slots.layouts(geometry, self._rank, slots):
+                for layout in layouts:
                     operations.append(start(keys, layout, ids))
         except Error as error:
             self._log.warn("cannot start a transfer: %s", error)

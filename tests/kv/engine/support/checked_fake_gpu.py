@@ -21,7 +21,8 @@ class TorchOnTheHost:
 
     _lock = threading.Lock()
     cuda = SimpleNamespace(
-        Stream=lambda *_, **__: None,
+        Stream=lambda device, **_: SimpleNamespace(device=device),
+        set_device=lambda _: None,
         stream=lambda _: TorchOnTheHost._lock,
         Event=lambda **_: SimpleNamespace(record=lambda: None, synchronize=lambda: None),
     )
