@@ -113,3 +113,12 @@ int oc_clock_decode(struct oc_span file, struct oc_clock_slot *ret) {
     *ret = best;
     return OC_OK;
 }
+
+bool oc_clock_is_clean_stop(struct oc_span file, uint64_t sequence) {
+    struct oc_clock_slot last, before;
+
+    return slot_decode(file, oc_clock_slot_offset(sequence), &last) &&
+           slot_decode(file, oc_clock_slot_offset(sequence + 1), &before) &&
+           last.sequence == sequence && before.sequence + 1 == sequence &&
+           last.ceiling < before.ceiling;
+}

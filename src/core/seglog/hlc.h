@@ -70,9 +70,11 @@ static inline uint64_t oc_clock_slot_offset(uint64_t sequence) {
     return (sequence & 1) * OC_CLOCK_STRIDE;
 }
 void oc_clock_slot_encode(uint8_t ret[OC_CLOCK_SLOT_BYTES], const struct oc_clock_slot *slot);
-/* From the file's bytes (as many as it has), the newest valid slot; the ceiling is the greatest of
- * any valid slot. OC_E_DATA_LOSS when none is valid: then only the log says which versions were
- * given. */
+/* From the file's bytes (as many as it has), the newest valid slot. OC_E_DATA_LOSS when none is
+ * valid: then only the log says which versions were given. */
 int oc_clock_decode(struct oc_span file, struct oc_clock_slot *ret);
+/* Whether the newest write has this sequence and has lowered the ceiling. Only a clean stop does
+ * that, and the next start writes over the proof before it serves anything. */
+bool oc_clock_is_clean_stop(struct oc_span file, uint64_t sequence);
 
 #endif

@@ -4,10 +4,10 @@
  * - After a larger one, the time follows the wall clock, and older values expire earlier by as
  *   much.
  * A start continues from the time in CLOCK, which the tick saves every second while values expire.
- * If its clock is behind that time, it also removes the values that may have expired after the
- * save. So only a crash and a clock that is behind by less than two such intervals can show an
- * expired value again. It never shows one that was removed, because that waits for a durable time.
- */
+ * After a crash, if its clock is behind that time, it also removes the values that may have expired
+ * after the save. So only a crash and a clock that is behind by less than two such intervals can
+ * show an expired value again. It never shows one that was removed, because that waits for a
+ * durable time. */
 #include "base/minmax.h"
 #include "core/seglog/expiry.h"
 #include "core/seglog/hlc.h"

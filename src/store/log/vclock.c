@@ -588,17 +588,24 @@ static bool is_torn_step(struct oc_span file, uint64_t newest, const struct step
     return s->sequence == before.sequence && s->steps.count <= OC_STEPS_MAX;
 }
 
+/* When the last process ended at the latest, given the time that the write `sequence` has saved.
+ * The ceiling says nothing about a clean stop, because versions can be ahead of the time. */
+static uint64_t latest_end_s(struct oc_span file, uint64_t sequence, uint64_t time_us,
+                             uint64_t ceiling) {
+    return oc_clock_is_clean_stop(file, sequence) ? time_us / 1000000 : oc_hlc_wall_s(ceiling);
+}
+
 static void resume_time(struct oc_seglog *log, struct oc_span file, uint64_t ceiling) {
     struct time_slot t = read_time(file);
     uint64_t through = read_version_slot(file, EXPIRED_MAGIC, EXPIRED_AT).version;
-    uint64_t latest_s = oc_hlc_wall_s(ceiling);
     struct steps_slot s;
 
     read_newest(file, STEPS_MAGIC, STEPS_AT, &s, sizeof s);
     if (is_current(file, s.sequence, t.sequence) && s.steps.count <= OC_STEPS_MAX &&
         (s.sequence >= t.sequence || last_step(&s.steps) == through)) {
         /* The time and the steps must be of the same write, or a step would count twice. */
-        oc_time_resume(log, s.time_us, latest_s, &s.steps);
+        oc_time_resume(log, s.time_us, latest_end_s(file, s.sequence, s.time_us, ceiling),
+                       &s.steps);
         return;
     }
     struct oc_steps steps = {0};
@@ -608,7 +615,7 @@ static void resume_time(struct oc_seglog *log, struct oc_span file, uint64_t cei
     } else if (through != 0) {
         oc_steps_add(&steps, through, OC_STEP_EVERY);
     }
-    oc_time_resume(log, t.wall_us, latest_s, &steps);
+    oc_time_resume(log, t.wall_us, latest_end_s(file, t.sequence, t.wall_us, ceiling), &steps);
 }
 
 /* The last process's marks stay while anything is unsynced. */
@@ -730,7 +737,7 @@ void oc_vclock_close(struct oc_seglog *log, bool clean) {
         }
         pthread_mutex_lock(&log->clock_mu);
         log->clock_safe = log->clock_safe || oc_log_pos_compare(log->durable, log->end) >= 0;
-        /* Failing leaves the higher ceiling: the next start only skips some versions. */
+        /* Failing leaves the higher ceiling, which the next start takes for a crash. */
         (void)write_clock(log, log->hlc.last, log->durable, NULL);
         oc_vclock_unlock(log);
     }

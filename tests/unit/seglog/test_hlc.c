@@ -201,6 +201,29 @@ static void test_a_slot_in_the_wrong_place_does_not_count(void **state) {
     assert_true(got.sequence == 5 && got.ceiling == 5000);
 }
 
+static void test_only_a_lowered_ceiling_shows_a_clean_stop(void **state) {
+    static const struct {
+        uint64_t other_sequence, other_ceiling;
+        bool clean;
+    } cases[] = {
+        {4, 9000, true}, {4, 5000, false}, {4, 4000, false}, {2, 9000, false}, {6, 9000, false},
+    };
+    static uint8_t file[OC_CLOCK_FILE_BYTES];
+    struct oc_span span = oc_span(file, sizeof file);
+
+    (void)state;
+    write_slot(file, 5, 5000);
+    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+        write_slot(file, cases[i].other_sequence, cases[i].other_ceiling);
+        assert_int_equal(oc_clock_is_clean_stop(span, 5), cases[i].clean);
+    }
+    write_slot(file, 4, 9000);
+    assert_false(oc_clock_is_clean_stop(span, 3));
+    assert_false(oc_clock_is_clean_stop(span, 4));
+    file[0] ^= 1; /* the damaged slot may be that of a later start */
+    assert_false(oc_clock_is_clean_stop(span, 5));
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_nothing_above_the_durable_ceiling),
@@ -212,6 +235,7 @@ int main(void) {
         cmocka_unit_test(test_the_newest_valid_slot_wins),
         cmocka_unit_test(test_every_truncation_of_clock),
         cmocka_unit_test(test_a_slot_in_the_wrong_place_does_not_count),
+        cmocka_unit_test(test_only_a_lowered_ceiling_shows_a_clean_stop),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

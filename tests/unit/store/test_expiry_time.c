@@ -160,6 +160,58 @@ static void test_a_crash_and_a_clock_a_little_behind_revive_no_expired_value(voi
     }
 }
 
+/* After a crash, and after a step back, versions are ahead of the time. */
+static void test_a_clean_stop_leaves_no_value_in_doubt(void **state) {
+    struct rig r;
+
+    (void)state;
+    for (int crashed = 0; crashed < 2; crashed++) {
+        init(&r);
+        r.wall_ns -= r.wall_ns % OC_NS_PER_S;
+        rig_open(&r);
+        assert_int_equal(rig_put_ttl(&r, "a", 1, 10, oc_objects_time_s(r.s) + 20), 0);
+        if (crashed) {
+            rig_reopen(&r, false);
+        } else {
+            r.wall_ns -= 100 * OC_NS_PER_S;
+        }
+        oc_objects_tick(r.s);
+        rig_pass_ms(&r, 5000);
+        rig_close(&r, true);
+        r.wall_ns -= 60 * OC_NS_PER_S;
+        rig_open(&r);
+        assert_int_equal(expiry_s(&r, "a") - oc_objects_time_s(r.s), 15);
+        rig_done(&r);
+    }
+}
+
+/* With either slot of CLOCK damaged, or with none. */
+static void test_a_crash_after_a_clean_stop_revives_no_expired_value(void **state) {
+    char path[512];
+    struct rig r;
+
+    (void)state;
+    for (uint64_t slot = 0; slot < 3; slot++) {
+        init(&r);
+        r.cfg.sync = OC_SYNC_ALWAYS; /* CLOCK then says "safe" also while the store runs */
+        rig_open(&r);
+        rig_reopen(&r, false);
+        assert_int_equal(rig_put_ttl(&r, "short", 1, 10, oc_objects_time_s(r.s) + 10), 0);
+        rig_reopen(&r, true);
+        rig_pass_ms(&r, 20000);
+        rig_expect_missing(&r, "short");
+        rig_close(&r, false);
+        rig_path(&r, "CLOCK", path);
+        if (slot < 2) {
+            rig_flip(path, oc_clock_slot_offset(slot), 1);
+        }
+        r.wall_ns -= 60 * OC_NS_PER_S;
+        rig_open(&r);
+        rig_expect_missing(&r, "short");
+        rig_done(&r);
+    }
+}
+
 static struct rig *synced_rig;
 static bool syncs_fail;
 
@@ -315,6 +367,8 @@ int main(void) {
         cmocka_unit_test(test_a_crash_and_a_clock_far_behind_revive_no_expired_value),
         cmocka_unit_test(test_a_start_syncs_its_deletions_together),
         cmocka_unit_test(test_a_crash_and_a_clock_a_little_behind_revive_no_expired_value),
+        cmocka_unit_test(test_a_clean_stop_leaves_no_value_in_doubt),
+        cmocka_unit_test(test_a_crash_after_a_clean_stop_revives_no_expired_value),
         cmocka_unit_test(test_a_start_that_fails_revives_no_expired_value),
         cmocka_unit_test(test_a_torn_record_of_a_step_costs_no_more_than_the_step),
         cmocka_unit_test(test_the_time_is_saved_only_while_values_expire),
