@@ -252,6 +252,25 @@ def test_T7_wall_clock_is_stepped(new_node, tmp_path):
         assert seen <= 2 and gone > 1
 
 
+@pytest.mark.parametrize("stops", [False, True], ids=["crash", "crash-then-clean-stop"])
+def test_T7_a_start_with_the_clock_behind_reports_what_it_drops(new_node, tmp_path, stops):
+    clock = SteppedClock(tmp_path)
+    n = new_node(env=clock.env)
+    with n.client() as c:
+        c.put("long", b"v", ttl=100000)
+        c.put("short", b"v", ttl=30)  # the version ceiling, and so the doubt, is 30 to 60 s ahead
+    n.kill()
+    if stops:
+        assert n.start().stop() == 0
+    clock.step(-3600)
+    with n.start().client() as c:
+        assert c.list_all() == (["long", "short"] if stops else ["long"])
+    assert n.metrics()["ocache_recovery_dropped_values"] == (0 if stops else 1)
+    assert n.stop() == 0
+    assert ("they may have expired before a crash" in n.log()) != stops
+    assert "lost writes" not in n.log()
+
+
 def test_T7_steps_over_hours_and_crashes(new_node, tmp_path):
     """Whatever the wall clock does, also while no process runs: the last value is the one that is read, what was read stays
     in front of what was not, and no put is refused."""

@@ -184,7 +184,7 @@ static void collect_store(struct oc_metrics *m, struct oc_svc *s) {
     set(m, OC_SVC_X_memory_limit, st.memory_limit_bytes);
     set(m, OC_SVC_X_recovery_bytes, st.recovered_bytes);
     set(m, OC_SVC_X_recovery_cut, st.cut_bytes);
-    set(m, OC_SVC_X_recovery_dropped, st.outdated);
+    set(m, OC_SVC_X_recovery_dropped, st.outdated + st.maybe_expired);
     collect_reclaim(m, s, &st);
 }
 

@@ -34,6 +34,8 @@ static const struct row {
      "-sync controls how much can be lost"},
     {STORE(outdated), "values were dropped, because lost writes may have replaced them",
      "the cause is a power loss or a damaged log; with -sync always, a power loss drops nothing"},
+    {STORE(maybe_expired), "values were dropped, because they may have expired before a crash",
+     "the clock was behind at this start; synchronize it before the node starts"},
     {STORE(clock_corrections),
      "the clock was set back, so the expiry of older values was moved back with it",
      "keep this machine's clock synchronized"},

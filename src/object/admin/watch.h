@@ -18,7 +18,7 @@ struct oc_watch_figures {
 };
 
 /* All 0 to begin with. Belongs to one thread. */
-#define OC_WATCH_ROWS 23u
+#define OC_WATCH_ROWS 24u
 struct oc_watch {
     struct {
         uint64_t told, next_ns;

@@ -302,7 +302,7 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
     X(GAUGE, recovery_cut, "ocache_recovery_cut_bytes",                                            \
       "Bytes dropped at start after a power loss.")                                                \
     X(GAUGE, recovery_dropped, "ocache_recovery_dropped_values",                                   \
-      "Values dropped at start because lost writes may have replaced them.")                       \
+      "Values dropped at start because they may have been replaced or have expired.")              \
     X(GAUGE, recovery_ms, "ocache_recovery_duration_ms", "Duration of the recovery at startup.")
 
 /* 0 on a node without replication. */

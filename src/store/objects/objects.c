@@ -370,6 +370,7 @@ void oc_objects_stats(struct oc_objects *s, struct oc_objects_stats *ret) {
         .recovery_ms = oc_n_get(&s->recovery_ms),
         .cut_bytes = oc_n_get(&log->n.cut_bytes),
         .outdated = s->load.outdated,
+        .maybe_expired = s->load.maybe_expired,
         .clock_corrections = oc_n_get(&log->time.corrections),
         .mark_updates = oc_n_get(&log->replaced.updates),
     };

@@ -455,6 +455,7 @@ struct oc_objects_stats {
     uint64_t inode_shortages; /* creates that failed for lack of inodes */
     uint64_t
         outdated; /* values that the start dropped, because lost writes may have replaced them */
+    uint64_t maybe_expired;     /* … because they may have expired before a crash */
     uint64_t clock_corrections; /* steps back that moved the expiry of values */
     uint64_t mark_updates;      /* changes of the replace marks */
 };

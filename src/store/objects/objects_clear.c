@@ -240,7 +240,7 @@ static int clear_all(struct oc_objects *s) {
 }
 
 void oc_load_drop_expired(struct oc_objects *s) {
-    struct marked m = {.s = s, .covers = may_have_expired, .reason = OC_DROP_EXPIRED};
+    struct marked m = {.s = s, .covers = may_have_expired, .reason = OC_DROP_MAYBE_EXPIRED};
 
     if (s->log.time.doubt_us != 0 && (oc_seglog_suspects(&s->log) || delete_marked(m) != 0)) {
         oc_time_skip_doubt(&s->log);

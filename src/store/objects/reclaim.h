@@ -37,7 +37,8 @@ enum oc_drop_reason {
     OC_DROP_EXPIRED,
     OC_DROP_FLOORED, /* below the floor (oc_objects_set_floor) */
     OC_DROP_UNREADABLE,
-    OC_DROP_OUTDATED, /* a lost write may have replaced it */
+    OC_DROP_OUTDATED,      /* a lost write may have replaced it */
+    OC_DROP_MAYBE_EXPIRED, /* before a crash, and the clock is behind */
     OC_DROP_REASONS
 };
 

@@ -140,6 +140,14 @@ void oc_reclaim_count(struct oc_objects *s, enum oc_drop_reason reason, struct o
         s->load.outdated += e->marker == 0;
         return;
     }
+    if (reason == OC_DROP_MAYBE_EXPIRED) {
+        if (oc_objects_expired(s, e->version, e->expires_at_s, e->expiry_detail)) {
+            oc_n_add(&s->expired, 1);
+        } else if (e->marker == 0) {
+            s->load.maybe_expired++;
+        }
+        return;
+    }
     if (reason == OC_DROP_FLOORED) {
         oc_n_add(&r->floored, 1);
         return;

@@ -92,6 +92,7 @@ struct oc_objects {
         _Atomic uint64_t index_bytes; /* by oc_key_cost, tombstones included */
         _Atomic bool trimmed;         /* this load raised the cut-off */
         uint64_t outdated;            /* values that it dropped after lost writes */
+        uint64_t maybe_expired;       /* and those that it dropped under a clock that is behind */
     } load;
     _Atomic uint64_t uploads, uploads_waiting; /* with a file; of those, refused their last chunk */
     /* The size of the last checkpoint, even if it found no room, and live.key_cost at that time. */

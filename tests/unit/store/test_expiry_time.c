@@ -160,6 +160,28 @@ static void test_a_crash_and_a_clock_a_little_behind_revive_no_expired_value(voi
     }
 }
 
+static void test_values_in_doubt_count_as_dropped_and_not_as_expired(void **state) {
+    struct rig r;
+
+    (void)state;
+    init(&r);
+    rig_open(&r);
+    uint32_t now_s = oc_objects_time_s(r.s);
+
+    assert_int_equal(rig_put_ttl(&r, "short", 1, 10, now_s + 10), 0);
+    assert_int_equal(rig_put_ttl(&r, "large", 2, OC_INLINE_MAX + 1, now_s + 10), 0);
+    assert_int_equal(rig_put_ttl(&r, "long", 3, 10, now_s + 1000), 0);
+    r.wall_ns -= 60 * OC_NS_PER_S;
+    rig_reopen(&r, false);
+    struct oc_objects_stats st = rig_stats(&r);
+
+    assert_int_equal(st.keys, 1);
+    assert_int_equal(st.maybe_expired, 2);
+    assert_int_equal(st.expired, 0);
+    assert_int_equal(st.outdated, 0);
+    rig_done(&r);
+}
+
 /* After a crash, and after a step back, versions are ahead of the time. */
 static void test_a_clean_stop_leaves_no_value_in_doubt(void **state) {
     struct rig r;
@@ -367,6 +389,7 @@ int main(void) {
         cmocka_unit_test(test_a_crash_and_a_clock_far_behind_revive_no_expired_value),
         cmocka_unit_test(test_a_start_syncs_its_deletions_together),
         cmocka_unit_test(test_a_crash_and_a_clock_a_little_behind_revive_no_expired_value),
+        cmocka_unit_test(test_values_in_doubt_count_as_dropped_and_not_as_expired),
         cmocka_unit_test(test_a_clean_stop_leaves_no_value_in_doubt),
         cmocka_unit_test(test_a_crash_after_a_clean_stop_revives_no_expired_value),
         cmocka_unit_test(test_a_start_that_fails_revives_no_expired_value),
