@@ -1,5 +1,6 @@
-/* Replace marks. They are given up by interval and not at each sync, so that a slow stream of
- * overwrites also fills the table, and then stops waiting. */
+/* Replace marks. A quiet second takes them out of CLOCK, but the table remembers their keys for an
+ * interval, and for as long as a stream of new keys lasts. So a slow stream fills the table as a
+ * burst does, and then waits only after a quiet second. The same few keys never fill it. */
 #include "core/seglog/marks.h"
 
 #include <string.h>
@@ -9,8 +10,9 @@
 #include "base/hash.h"
 #include "base/minmax.h"
 
-#define QUIET_NS    OC_NS_PER_S /* without a replacement, before all marks are given up */
-#define INTERVAL_NS (10 * OC_NS_PER_S)
+#define QUIET_NS      OC_NS_PER_S /* without a replacement, before all marks are given up */
+#define INTERVAL_NS   (10 * OC_NS_PER_S)
+#define STREAM_GAP_NS (QUIET_NS + INTERVAL_NS) /* without a new key, before a stream ends */
 /* The mark for expired values reaches past the end of the next interval, which renews it. */
 #define EXPIRY_AHEAD_S 20u
 /* On a disk that takes so long for so many updates in a row, no further key gets its own mark. */
@@ -64,27 +66,57 @@ static bool has_room(const struct oc_marks *m) {
     return m->count < OC_MARKS_KEYS && m->slow_updates < SLOW_UPDATES;
 }
 
-static void need_key(struct oc_marks *m, const struct oc_replacement *r) {
-    for (struct oc_key_mark *k = m->keys; k < m->keys + m->count; k++) {
-        if (k->key == r->key) {
-            k->from = oc_min(k->from, r->from);
-            k->newest = oc_max(k->newest, r->version);
-            k->used = true;
-            return;
-        }
-    }
+static struct oc_mark_stream *stream_of(struct oc_marks *m, uint64_t from) {
+    return from == OC_MARKS_ALL ? &m->of_synced : &m->of_unsynced;
+}
+
+static void arrive(struct oc_mark_stream *s, uint64_t version) {
+    s->arrivals++;
+    s->newest = oc_max(s->newest, version);
+}
+
+static void need_new_key(struct oc_marks *m, const struct oc_replacement *r) {
+    struct oc_mark_stream *stream = stream_of(m, r->from);
+
+    arrive(stream, r->version);
     if (!has_room(m)) {
         fold_keys(m, OC_MARKS_ALL + 1); /* that costs only values that were unsynced themselves */
     }
     if (has_room(m) && !r->coarse && (m->range.from == 0 || r->from < m->range.from)) {
         m->keys[m->count++] = (struct oc_key_mark){
             .from = r->from, .newest = r->version, .key = r->key, .used = true};
+        if (stream->state == OC_STREAM_CROWDED) {
+            widen(&m->stream_range, r->from, r->version);
+        }
         return;
     }
+    stream->state = OC_STREAM_CROWDED;
     widen(&m->range, r->from, r->version);
     if (r->from == OC_MARKS_ALL) {
         fold_keys(m, OC_MARKS_ALL);
     }
+}
+
+/* Keys that rest together tend to return together, and one wait then serves all of them. */
+static void wake_keys(struct oc_marks *m) {
+    for (unsigned i = 0; i < m->count; i++) {
+        m->keys[i].rests = false;
+    }
+}
+
+static void need_key(struct oc_marks *m, const struct oc_replacement *r) {
+    for (struct oc_key_mark *k = m->keys; k < m->keys + m->count; k++) {
+        if (k->key == r->key) {
+            k->from = oc_min(k->from, r->from);
+            k->newest = oc_max(k->newest, r->version);
+            k->used = true;
+            if (k->rests) {
+                wake_keys(m);
+            }
+            return;
+        }
+    }
+    need_new_key(m, r);
 }
 
 static void extend_expiry(struct oc_marks *m, uint32_t from_s) {
@@ -118,9 +150,6 @@ bool oc_marks_note(struct oc_marks *m, const struct oc_replacement *r) {
         return true;
     }
     if (!is_stored(m, r->key, r->from, r->expired_s)) {
-        if (m->was_crowded && r->from == OC_MARKS_ALL && r->expired_s == 0) {
-            widen(&m->earlier_range, OC_MARKS_ALL, r->version);
-        }
         m->asked = m->begun + 1;
         return false;
     }
@@ -138,7 +167,8 @@ bool oc_marks_cover_all(const struct oc_marks *m) {
 }
 
 void oc_marks_keep_all(struct oc_marks *m, uint64_t version) {
-    if (m->range.from == OC_MARKS_ALL) {
+    if (m->range.from == OC_MARKS_ALL && version != 0) {
+        arrive(&m->of_synced, version); /* its key is unknown, and the table is empty */
         widen(&m->range, OC_MARKS_ALL, version);
         m->newest = oc_max(m->newest, version);
     }
@@ -148,12 +178,15 @@ static struct oc_mark_set needed(const struct oc_marks *m) {
     struct oc_range_mark range = m->earlier_range;
 
     widen(&range, m->range.from, m->range.newest);
+    widen(&range, m->stream_range.from, m->stream_range.newest);
     struct oc_mark_set set = {.from = range.from};
 
     if (set.from != OC_MARKS_ALL) {
         set.expired_s = m->expiry.at_s;
         for (unsigned i = 0; i < m->count; i++) {
-            set.keys[set.count++] = m->keys[i].key;
+            if (!m->keys[i].rests) {
+                set.keys[set.count++] = m->keys[i].key;
+            }
         }
     }
     return set;
@@ -192,22 +225,30 @@ void oc_marks_end_update(struct oc_marks *m, bool ok, uint64_t began_ns, uint64_
     }
 }
 
+/* Keeps a later fold of the key from costing values that have been synced since. */
+static void follow_sync(struct oc_key_mark *k, uint64_t durable_version) {
+    if (k->from != OC_MARKS_ALL && k->from <= durable_version) {
+        k->from = k->newest <= durable_version ? durable_version + 1 : OC_MARKS_ALL;
+    }
+}
+
 static void end_interval(struct oc_marks *m, uint64_t durable_version, uint32_t time_s) {
     unsigned kept = 0;
 
     for (unsigned i = 0; i < m->count; i++) {
         struct oc_key_mark k = m->keys[i];
 
-        if (k.used || k.newest > durable_version) {
+        if (k.used || k.newest > durable_version || stream_of(m, k.from)->state != OC_STREAM_NONE) {
             k.used = false;
-            k.from = k.from <= durable_version ? OC_MARKS_ALL : k.from;
+            follow_sync(&k, durable_version);
             m->keys[kept++] = k;
         }
     }
     m->count = kept;
     if (m->earlier_range.newest <= durable_version) {
         m->earlier_range = m->range;
-        m->range = (struct oc_range_mark){0};
+        widen(&m->earlier_range, m->stream_range.from, m->stream_range.newest);
+        m->range = m->stream_range = (struct oc_range_mark){0};
     }
     if (m->expiry.used) {
         m->expiry.used = false;
@@ -221,36 +262,67 @@ static void end_interval(struct oc_marks *m, uint64_t durable_version, uint32_t 
     m->asked_before = m->asked;
 }
 
+/* Every write is durable. */
+static void rest(struct oc_marks *m, uint64_t durable_version) {
+    for (unsigned i = 0; i < m->count; i++) {
+        m->keys[i].rests = true;
+        follow_sync(&m->keys[i], durable_version);
+    }
+    m->slow_updates = 0;
+    m->range = m->earlier_range = m->stream_range = (struct oc_range_mark){0};
+    m->expiry.at_s = 0;
+    m->expiry.used = false;
+}
+
 bool oc_marks_clear(struct oc_marks *m, uint64_t durable_version) {
     if (m->newest > durable_version) {
         return false;
     }
-    m->count = m->slow_updates = 0;
-    m->range = m->earlier_range = (struct oc_range_mark){0};
-    m->expiry.at_s = 0;
-    m->expiry.used = false;
+    m->count = 0;
+    rest(m, durable_version);
     return has_changed(m);
+}
+
+/* Keys that are not close would each wait under a mark for a range too, so they make no stream. One
+ * such key ends none: a stream that is slower than a key per second has one after every sync. */
+static void tick_stream(struct oc_mark_stream *s, uint64_t durable_version, uint64_t now_ns) {
+    if (s->arrivals > 0) {
+        bool is_close = s->arrivals > 1 || s->is_pending;
+
+        if (is_close || s->was_close) {
+            s->until_ns = now_ns + STREAM_GAP_NS;
+        }
+        s->was_close = is_close;
+        s->arrived_ns = now_ns;
+        s->arrivals = 0;
+    }
+    s->is_pending = s->newest > durable_version || now_ns < s->arrived_ns + QUIET_NS;
+    if (now_ns >= s->until_ns) {
+        s->state = OC_STREAM_NONE;
+        s->was_close = false;
+    } else if (s->state == OC_STREAM_NONE) {
+        s->state = OC_STREAM_FILLING;
+    }
 }
 
 bool oc_marks_tick(struct oc_marks *m, uint64_t durable_version, uint64_t now_ns, uint32_t time_s) {
     if (m->newest != m->seen) {
         m->seen = m->newest;
         m->seen_ns = now_ns;
-        if (m->range.from == OC_MARKS_ALL) {
-            m->crowded_until_ns = now_ns + INTERVAL_NS;
-        }
     }
-    m->was_crowded = now_ns < m->crowded_until_ns;
-    if (m->newest <= durable_version && now_ns >= m->seen_ns + QUIET_NS && !m->updating) {
+    tick_stream(&m->of_synced, durable_version, now_ns);
+    tick_stream(&m->of_unsynced, durable_version, now_ns);
+    bool is_quiet = m->newest <= durable_version && now_ns >= m->seen_ns + QUIET_NS && !m->updating;
+    bool is_due = now_ns >= m->interval_ns + INTERVAL_NS;
+
+    if (is_quiet) {
+        rest(m, durable_version);
+    }
+    if (is_due) {
         m->interval_ns = now_ns;
-        return oc_marks_clear(m, durable_version);
+        end_interval(m, durable_version, time_s);
     }
-    if (now_ns < m->interval_ns + INTERVAL_NS) {
-        return false;
-    }
-    m->interval_ns = now_ns;
-    end_interval(m, durable_version, time_s);
-    return has_changed(m);
+    return (is_quiet || is_due) && has_changed(m);
 }
 
 void oc_marks_resume(struct oc_marks *m, const struct oc_mark_set *set, uint64_t version) {

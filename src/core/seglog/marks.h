@@ -32,18 +32,39 @@ struct oc_replacement {
     bool coarse;        /* its key gets no mark of its own */
 };
 
+/* Replacements of new keys, which are those that the table lacks. The stream lasts while they are
+ * close: each comes before the mark of the one before could be given up. Meanwhile its keys stay in
+ * the table. */
+struct oc_mark_stream {
+    enum oc_stream_state {
+        OC_STREAM_NONE,
+        OC_STREAM_FILLING,
+        OC_STREAM_CROWDED, /* it has overflowed the table, so each new key also marks a range */
+    } state;
+    unsigned arrivals;   /* since the last tick */
+    uint64_t newest;     /* the version of the last one */
+    uint64_t arrived_ns; /* when a tick saw it */
+    uint64_t until_ns;
+    bool is_pending; /* its mark could not be given up yet */
+    bool was_close;
+};
+
 struct oc_marks {
     /* What the unsynced writes need. `newest` is the version of the last write that needs it, and
-     * `used` says that one came in this interval. */
+     * `used` says that one came in this interval. A key that rests has no mark in CLOCK. */
     struct oc_key_mark {
         uint64_t from, newest;
         uint32_t key;
-        bool used;
+        bool used, rests;
     } keys[OC_MARKS_KEYS];
     unsigned count;
     struct oc_range_mark {
         uint64_t from, newest;
     } range, earlier_range; /* of this interval, and of those before it */
+    struct oc_range_mark
+        stream_range; /* of this interval, for keys that also have their own mark */
+    /* Apart, so that replacing unsynced values never leads to the mark for all versions. */
+    struct oc_mark_stream of_synced, of_unsynced;
     struct {
         uint64_t newest;
         uint32_t at_s;
@@ -59,9 +80,6 @@ struct oc_marks {
     uint64_t asked_before; /* when this interval began */
     unsigned slow_updates; /* in a row */
     uint64_t seen, seen_ns, interval_ns;
-    /* A burst has needed the mark for all versions. Until then, the next one starts with it. */
-    uint64_t crowded_until_ns;
-    bool was_crowded;
 };
 
 /* Part of the disk format. */
