@@ -70,15 +70,10 @@ static struct oc_mark_stream *stream_of(struct oc_marks *m, uint64_t from) {
     return from == OC_MARKS_ALL ? &m->of_synced : &m->of_unsynced;
 }
 
-static void arrive(struct oc_mark_stream *s, uint64_t version) {
-    s->arrivals++;
-    s->newest = oc_max(s->newest, version);
-}
-
 static void need_new_key(struct oc_marks *m, const struct oc_replacement *r) {
     struct oc_mark_stream *stream = stream_of(m, r->from);
 
-    arrive(stream, r->version);
+    stream->arrivals++;
     if (!has_room(m)) {
         fold_keys(m, OC_MARKS_ALL + 1); /* that costs only values that were unsynced themselves */
     }
@@ -168,7 +163,7 @@ bool oc_marks_cover_all(const struct oc_marks *m) {
 
 void oc_marks_keep_all(struct oc_marks *m, uint64_t version) {
     if (m->range.from == OC_MARKS_ALL && version != 0) {
-        arrive(&m->of_synced, version); /* its key is unknown, and the table is empty */
+        m->of_synced.arrivals++; /* its key is unknown, and the table is empty */
         widen(&m->range, OC_MARKS_ALL, version);
         m->newest = oc_max(m->newest, version);
     }
@@ -283,9 +278,9 @@ bool oc_marks_clear(struct oc_marks *m, uint64_t durable_version) {
     return has_changed(m);
 }
 
-/* Keys that are not close would each wait under a mark for a range too, so they make no stream. One
- * such key ends none: a stream that is slower than a key per second has one after every sync. */
-static void tick_stream(struct oc_mark_stream *s, uint64_t durable_version, uint64_t now_ns) {
+/* Keys that are not close make no stream: their few waits cost less than the loss of a range. One
+ * such key ends none. */
+static void tick_stream(struct oc_mark_stream *s, uint64_t now_ns) {
     if (s->arrivals > 0) {
         bool is_close = s->arrivals > 1 || s->is_pending;
 
@@ -296,7 +291,7 @@ static void tick_stream(struct oc_mark_stream *s, uint64_t durable_version, uint
         s->arrived_ns = now_ns;
         s->arrivals = 0;
     }
-    s->is_pending = s->newest > durable_version || now_ns < s->arrived_ns + QUIET_NS;
+    s->is_pending = now_ns < s->arrived_ns + QUIET_NS;
     if (now_ns >= s->until_ns) {
         s->state = OC_STREAM_NONE;
         s->was_close = false;
@@ -310,8 +305,8 @@ bool oc_marks_tick(struct oc_marks *m, uint64_t durable_version, uint64_t now_ns
         m->seen = m->newest;
         m->seen_ns = now_ns;
     }
-    tick_stream(&m->of_synced, durable_version, now_ns);
-    tick_stream(&m->of_unsynced, durable_version, now_ns);
+    tick_stream(&m->of_synced, now_ns);
+    tick_stream(&m->of_unsynced, now_ns);
     bool is_quiet = m->newest <= durable_version && now_ns >= m->seen_ns + QUIET_NS && !m->updating;
     bool is_due = now_ns >= m->interval_ns + INTERVAL_NS;
 

@@ -33,8 +33,7 @@ struct oc_replacement {
 };
 
 /* Replacements of new keys, which are those that the table lacks. The stream lasts while they are
- * close: each comes before the mark of the one before could be given up. Meanwhile its keys stay in
- * the table. */
+ * close: each comes within a second of the one before. Meanwhile its keys stay in the table. */
 struct oc_mark_stream {
     enum oc_stream_state {
         OC_STREAM_NONE,
@@ -42,10 +41,9 @@ struct oc_mark_stream {
         OC_STREAM_CROWDED, /* it has overflowed the table, so each new key also marks a range */
     } state;
     unsigned arrivals;   /* since the last tick */
-    uint64_t newest;     /* the version of the last one */
-    uint64_t arrived_ns; /* when a tick saw it */
+    uint64_t arrived_ns; /* when a tick saw the last one */
     uint64_t until_ns;
-    bool is_pending; /* its mark could not be given up yet */
+    bool is_pending; /* the next one would be close */
     bool was_close;
 };
 

@@ -60,33 +60,41 @@ static void tick_for_ms(struct rig *r, unsigned ms) {
     }
 }
 
-/* Once the table has overflowed, only the first write after a quiet second waits. Without periodic
- * syncs, such a second needs the sync that comes after 45 s. */
 static void test_a_slow_stream_of_different_keys_stops_waiting(void **state) {
-    static const struct {
-        enum oc_sync_mode sync;
-        unsigned period_ms, later_waits; /* of 100 writes */
-    } cases[] = {
-        {OC_SYNC_INTERVAL, 700, 0},
-        {OC_SYNC_NONE, 700, 0},
-        {OC_SYNC_NONE, 2000, 100 / 23 + 1},
-        {OC_SYNC_NONE, 10000, 100 / 5},
-    };
     struct rig r;
 
     (void)state;
-    for (size_t c = 0; c < OC_ARRAY_LEN(cases); c++) {
+    for (int interval = 0; interval < 2; interval++) {
         uint64_t waits = 0;
 
-        open_for_a_stream(&r, cases[c].sync);
+        open_for_a_stream(&r, interval ? OC_SYNC_INTERVAL : OC_SYNC_NONE);
         for (unsigned i = 0; i < OC_MARKS_KEYS + 1 + 100; i++) {
-            tick_for_ms(&r, cases[c].period_ms);
+            tick_for_ms(&r, 700);
             waits += waits_of_put(&r, "old", i);
         }
-        assert_in_range(waits, OC_MARKS_KEYS + 1, OC_MARKS_KEYS + 1 + cases[c].later_waits);
+        assert_int_equal(waits, OC_MARKS_KEYS + 1);
         assert_int_equal(reboot(&r).keys, 0);
         rig_done(&r);
     }
+}
+
+/* Without periodic syncs, a write stays unsynced for up to 45 s. */
+static void test_occasional_overwrites_beside_hot_counters_cost_few_values(void **state) {
+    struct rig r;
+
+    (void)state;
+    open_for_a_stream(&r, OC_SYNC_NONE);
+    for (unsigned second = 0; second < 600; second++) {
+        tick_for_ms(&r, 1000);
+        for (unsigned i = 0; i < 20; i++) {
+            put(&r, "old", i);
+        }
+        if (second % 10 == 9) {
+            put(&r, "old", 100 + second);
+        }
+    }
+    assert_in_range(reboot(&r).keys, 1000 - OC_MARKS_KEYS, 980);
+    rig_done(&r);
 }
 
 static void test_a_slow_stream_over_unsynced_values_stops_waiting_and_costs_few(void **state) {
@@ -159,6 +167,7 @@ static void test_slow_counters_do_not_keep_the_mark_of_a_stream(void **state) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_a_slow_stream_of_different_keys_stops_waiting),
+        cmocka_unit_test(test_occasional_overwrites_beside_hot_counters_cost_few_values),
         cmocka_unit_test(test_a_slow_stream_over_unsynced_values_stops_waiting_and_costs_few),
         cmocka_unit_test(test_overwrites_that_are_synced_one_by_one_never_mark_all),
         cmocka_unit_test(test_hot_keys_that_pause_wait_once_and_never_mark_all),
