@@ -317,7 +317,7 @@ def test_the_defaults_are_the_plain_manifests(chart):
 def test_the_object_cache_needs_tokens_by_default():
     command = [Path(ROOT, ".deps/bin/helm"), "template", DEPLOY / "helm/ocache"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
-    assert done.returncode != 0 and "or set requireTokens=false" in done.stderr
+    assert done.returncode != 0 and "--reuse-values --set requireTokens=false" in done.stderr
     assert "-auth-token-file=" in subprocess.check_output(
         [*command, "--set=secrets.tokens=mine"], text=True, timeout=120
     )
@@ -396,6 +396,17 @@ def test_probes_pass_any_list_of_allowed_hosts():
     files = [path for path in DEPLOY.rglob("*") if path.is_file()]
     probe = re.compile(rb"://([\w.]+):[^/\n]+/(?:health|ready)")
     assert {host for path in files for host in probe.findall(path.read_bytes())} == {b"127.0.0.1"}
+
+
+@pytest.mark.parametrize(
+    ("tokens", "endpoint", "warns"),
+    [("a", {}, True), ("", {}, False), ("a", {"authorization": {"credentials": {}}}, False)],
+)
+def test_a_monitor_without_a_token_gets_a_warning(tokens, endpoint, warns):
+    values = {"secrets": {"tokens": tokens}, "podMonitor": {"enabled": True, "endpoint": endpoint}}
+    done = helm("install", "cache", DEPLOY / "helm/ocache", "--dry-run=client", values=values)
+    assert done.returncode == 0, done.stderr
+    assert ("Prometheus has no token" in done.stdout) == warns
 
 
 @pytest.mark.parametrize(("size", "warns"), [("20Gi", False), ("19G", True), ("10Gi", True)])

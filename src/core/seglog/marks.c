@@ -10,9 +10,11 @@
 #include "base/hash.h"
 #include "base/minmax.h"
 
-#define QUIET_NS      OC_NS_PER_S /* without a replacement, before all marks are given up */
-#define INTERVAL_NS   (10 * OC_NS_PER_S)
-#define STREAM_GAP_NS (QUIET_NS + INTERVAL_NS) /* without a new key, before a stream ends */
+#define QUIET_NS    OC_NS_PER_S /* without a replacement, before all marks are given up */
+#define INTERVAL_NS (10 * OC_NS_PER_S)
+/* So many close keys in a row start a stream, or extend it by the gap. So does an overflow. */
+#define STREAM_KEYS   8u
+#define STREAM_GAP_NS (QUIET_NS + INTERVAL_NS)
 /* The mark for expired values reaches past the end of the next interval, which renews it. */
 #define EXPIRY_AHEAD_S 20u
 /* On a disk that takes so long for so many updates in a row, no further key gets its own mark. */
@@ -86,6 +88,7 @@ static void need_new_key(struct oc_marks *m, const struct oc_replacement *r) {
         return;
     }
     stream->state = OC_STREAM_CROWDED;
+    stream->arrivals = STREAM_KEYS;
     widen(&m->range, r->from, r->version);
     if (r->from == OC_MARKS_ALL) {
         fold_keys(m, OC_MARKS_ALL);
@@ -163,7 +166,7 @@ bool oc_marks_cover_all(const struct oc_marks *m) {
 
 void oc_marks_keep_all(struct oc_marks *m, uint64_t version) {
     if (m->range.from == OC_MARKS_ALL && version != 0) {
-        m->of_synced.arrivals++; /* its key is unknown, and the table is empty */
+        m->of_synced.arrivals = STREAM_KEYS; /* the overflow lasts */
         widen(&m->range, OC_MARKS_ALL, version);
         m->newest = oc_max(m->newest, version);
     }
@@ -278,23 +281,20 @@ bool oc_marks_clear(struct oc_marks *m, uint64_t durable_version) {
     return has_changed(m);
 }
 
-/* Keys that are not close make no stream: their few waits cost less than the loss of a range. One
- * such key ends none. */
+/* Occasional keys make no stream: their few waits cost less than the loss of a range. */
 static void tick_stream(struct oc_mark_stream *s, uint64_t now_ns) {
     if (s->arrivals > 0) {
-        bool is_close = s->arrivals > 1 || s->is_pending;
-
-        if (is_close || s->was_close) {
+        s->run = (unsigned)oc_min(s->run + s->arrivals, STREAM_KEYS);
+        if (s->run == STREAM_KEYS) {
             s->until_ns = now_ns + STREAM_GAP_NS;
         }
-        s->was_close = is_close;
         s->arrived_ns = now_ns;
         s->arrivals = 0;
+    } else if (now_ns >= s->arrived_ns + QUIET_NS) {
+        s->run = 0;
     }
-    s->is_pending = now_ns < s->arrived_ns + QUIET_NS;
     if (now_ns >= s->until_ns) {
         s->state = OC_STREAM_NONE;
-        s->was_close = false;
     } else if (s->state == OC_STREAM_NONE) {
         s->state = OC_STREAM_FILLING;
     }

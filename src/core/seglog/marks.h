@@ -32,8 +32,8 @@ struct oc_replacement {
     bool coarse;        /* its key gets no mark of its own */
 };
 
-/* Replacements of new keys, which are those that the table lacks. The stream lasts while they are
- * close: each comes within a second of the one before. Meanwhile its keys stay in the table. */
+/* Replacements of new keys, which are those that the table lacks. The stream lasts while several
+ * are close, each within a second of the one before. Meanwhile its keys stay in the table. */
 struct oc_mark_stream {
     enum oc_stream_state {
         OC_STREAM_NONE,
@@ -43,8 +43,7 @@ struct oc_mark_stream {
     unsigned arrivals;   /* since the last tick */
     uint64_t arrived_ns; /* when a tick saw the last one */
     uint64_t until_ns;
-    bool is_pending; /* the next one would be close */
-    bool was_close;
+    unsigned run; /* of close keys */
 };
 
 struct oc_marks {

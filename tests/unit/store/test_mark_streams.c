@@ -91,9 +91,25 @@ static void test_occasional_overwrites_beside_hot_counters_cost_few_values(void 
         }
         if (second % 10 == 9) {
             put(&r, "old", 100 + second);
+            put(&r, "old", 101 + second);
         }
     }
     assert_in_range(reboot(&r).keys, 1000 - OC_MARKS_KEYS, 980);
+    rig_done(&r);
+}
+
+/* The keys are never close, but they overflow the table before each sync. */
+static void test_an_overflow_outlasts_the_quiet_second_after_a_sync(void **state) {
+    uint64_t waits = 0;
+    struct rig r;
+
+    (void)state;
+    open_for_a_stream(&r, OC_SYNC_NONE);
+    for (unsigned i = 0; i < 400; i++) {
+        tick_for_ms(&r, 1200);
+        waits += waits_of_put(&r, "old", i);
+    }
+    assert_in_range(waits, OC_MARKS_KEYS + 1, OC_MARKS_KEYS + 1 + 480 / 45 + 1);
     rig_done(&r);
 }
 
@@ -168,6 +184,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_a_slow_stream_of_different_keys_stops_waiting),
         cmocka_unit_test(test_occasional_overwrites_beside_hot_counters_cost_few_values),
+        cmocka_unit_test(test_an_overflow_outlasts_the_quiet_second_after_a_sync),
         cmocka_unit_test(test_a_slow_stream_over_unsynced_values_stops_waiting_and_costs_few),
         cmocka_unit_test(test_overwrites_that_are_synced_one_by_one_never_mark_all),
         cmocka_unit_test(test_hot_keys_that_pause_wait_once_and_never_mark_all),

@@ -5,7 +5,7 @@
 {{- fail "ports.grpc, ports.http, ports.gossip and, if resp.enabled is set, ports.resp must differ" }}
 {{- end }}
 {{- if and .Values.requireTokens (not .Values.secrets.tokens) }}
-{{- fail "secrets.tokens is not set, so every pod could read and delete all values. Set it to a Secret with the key \"tokens\", or set requireTokens=false. A release that runs without tokens needs a full stop to turn them on: see the chart's README." }}
+{{- fail "secrets.tokens is not set, and without tokens every pod can read and delete all values. Set it to a Secret with the key \"tokens\". To run without tokens, or if you supply them in another way, set requireTokens=false. To upgrade a release and keep its settings, pass --reuse-values --set requireTokens=false." }}
 {{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
