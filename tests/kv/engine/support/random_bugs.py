@@ -67,7 +67,7 @@ def two_blocks_of_a_save_change_places(run):
     """Attention does not depend on the order of whole blocks, so this shows only in a part."""
     save = Namespace.start_save
 
-    def save_swapped(self, keys, layout, block_ids):
-        return save(self, keys, layout, [*block_ids[:-2], *reversed(block_ids[-2:])])
+    def save_swapped(self, keys, layout, block_ids, **options):
+        return save(self, keys, layout, [*block_ids[:-2], *reversed(block_ids[-2:])], **options)
 
     replace(Namespace, "start_save", save_swapped)
