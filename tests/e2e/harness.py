@@ -85,9 +85,9 @@ def wait_for(condition, timeout_s=60.0, what="condition"):
         time.sleep(min(max(9 * (time.thread_time() - cpu_s), 0.01), 0.25))
 
 
-def http_get(url, timeout_s=30.0, method="GET"):
+def http_get(url, timeout_s=30.0, method="GET", token=None):
     """(status, headers, body) whatever the status."""
-    request = urllib.request.Request(url, method=method)
+    request = urllib.request.Request(url, method=method, headers={"Authorization": f"Bearer {token}"} if token else {})
     try:
         with urllib.request.urlopen(request, timeout=timeout_s) as response:
             return response.status, dict(response.headers), response.read()
@@ -255,9 +255,9 @@ class Node(Ocache):
         with open(f"/proc/{self.process.pid}/statm") as f:
             return int(f.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
-    def metrics(self):
+    def metrics(self, token=None):
         """{'name{label="x"}': value} as read from /metrics."""
-        status, _, body = http_get(self.url("/metrics"))
+        status, _, body = http_get(self.url("/metrics"), token=token)
         assert status == 200
         values = {}
         for line in body.decode().splitlines():

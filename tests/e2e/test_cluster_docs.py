@@ -14,6 +14,7 @@ from harness import ROOT, Node, binary, http_get, wait_for
 from test_replication_admin import members, settled
 
 DEPLOY = os.path.join(ROOT, "deploy")
+TOKEN = "3f9c1e7ab2d84c60a5e1f0d97b34c8e2"
 
 
 def read(*path):
@@ -129,7 +130,7 @@ def test_the_pod_has_the_image_s_user_and_time_to_stop():
     assert inner["readOnlyRootFilesystem"] and not inner["allowPrivilegeEscalation"] and inner["capabilities"] == {"drop": ["ALL"]}
 
 
-def arguments(i, gossip):
+def arguments(i, gossip, folder):
     """The StatefulSet's, of pod i; names and ports become those of this machine. What is bound and what is told are
     different options, so both are kept."""
     args = []
@@ -145,6 +146,9 @@ def arguments(i, gossip):
             value = f"127.0.0.1:{gossip[i]}"
         if name == "-seeds":
             value = ",".join(f"127.0.0.1:{p}" for p in gossip)  # as the headless Service's name: one's own among them
+        if name == "-auth-token-file":
+            value = folder / "tokens"
+            value.write_text(TOKEN + "\n")
         if name == "-max-disk-usage":
             value = "256MiB"
         args.append(f"{name}={value}" if "=" in a else name)
@@ -159,15 +163,16 @@ def probe(node, name):
 
 def test_nodes_with_the_options_of_the_pod_form_a_ring_and_pass_their_probes(tmp_path):
     gossip = free_ports(3)
-    nodes = [Node(tmp_path / str(i), *arguments(i, gossip)) for i in range(3)]
+    nodes = [Node(tmp_path / str(i), *arguments(i, gossip, tmp_path)) for i in range(3)]
     try:
         for n in nodes:
             n.start(wait_ready=False)
             assert probe(n, "startupProbe") == probe(n, "livenessProbe") == 200
         for n in nodes:
             wait_for(lambda n=n: probe(n, "readinessProbe") == 200, 60, "readiness")
-            wait_for(lambda n=n: n.metrics()['ocache_cluster_nodes{status="active"}'] == 3, 60, "the ring")
-            wait_for(lambda n=n: n.metrics()['ocache_replication_members{health="up"}'] == 3, 60, "replication")
+            assert http_get(n.url("/v1/objects/key"))[0] == 401
+            wait_for(lambda n=n: n.metrics(TOKEN)['ocache_cluster_nodes{status="active"}'] == 3, 60, "the ring")
+            wait_for(lambda n=n: n.metrics(TOKEN)['ocache_replication_members{health="up"}'] == 3, 60, "replication")
         for n in nodes:
             assert n.stop() == 0
     finally:
@@ -178,11 +183,11 @@ def test_nodes_with_the_options_of_the_pod_form_a_ring_and_pass_their_probes(tmp
 def test_the_stop_hook_waits_until_the_node_may_be_restarted(tmp_path):
     *shell, script = pod()["containers"][0]["lifecycle"]["preStop"]["exec"]["command"]
     gossip = free_ports(2)
-    first, second = nodes = [Node(tmp_path / str(i), *arguments(i, gossip)) for i in range(2)]
+    first, second = nodes = [Node(tmp_path / str(i), *arguments(i, gossip, tmp_path)) for i in range(2)]
     try:
         for n in nodes:
             n.start(wait_ready=False)
-        wait_for(lambda: first.metrics().get('ocache_replication_members{health="up"}') == 2, 60, "replication")
+        wait_for(lambda: first.metrics(TOKEN).get('ocache_replication_members{health="up"}') == 2, 60, "replication")
         assert second.stop() == 0
         wait_for(lambda: http_get(first.url("/ready/restart"))[0] == 503, 60, "a member to be missed")
         for old, new in (("sleep 5;", "exec"), ("25", "180"), ("-q", "-S"), ("http://127.0.0.1:9001", first.url(""))):
