@@ -144,8 +144,9 @@ def test_a_shared_memory_hold_ends_at_its_timeout(kv):
 def test_a_reader_that_thaws_after_the_timeout_gets_no_overwritten_block(kv):
     kv.use("shm")
     etcd = kv.etcd()
-    a = kv.member(etcd, "a", "a", *PATIENT, "--transfer-lock-timeout-secs=1", "--pool-size=1mb")
-    b = kv.member(etcd, "b", "a", *PATIENT)
+    flags = [*PATIENT, "--pooling=off"]  # Otherwise a moves blocks to b once its pool is full.
+    a = kv.member(etcd, "a", "a", *flags, "--transfer-lock-timeout-secs=1", "--pool-size=1mb")
+    b = kv.member(etcd, "b", "a", *flags)
     wait_members(a, b)
     read_through("shm", a, b)
     wait_idle(a, b)
