@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import numpy as np
 
+from ..._client.errors import RateLimitedLog
 from ..._client.layout import Piece
 
 if TYPE_CHECKING:
@@ -40,6 +41,7 @@ class Checks:
     def __init__(self) -> None:
         self._crcs: SlotCrcs | None = None
         self._is_trusted = True
+        self._log = RateLimitedLog()
 
     def open(self, slots: Sequence[Sequence[Piece]], device: torch.device) -> None:
         """Compiles the kernel. If that is not possible, the manager verifies every load."""
@@ -73,7 +75,7 @@ class Checks:
         """How many of the leading `blocks` are correct, up to the first that is not."""
         wrong = self._find_wrong(check, np.arange(blocks))
         if wrong and self._is_trusted:
-            _logger.warning("OrbitKV has loaded %d blocks with a wrong checksum", len(wrong))
+            self._log.warn("OrbitKV has loaded %d blocks with a wrong checksum", len(wrong))
             # The manager drops those that are damaged in its pool. A pass that has stopped waiting
             # for a load may also have written to its last block.
             if check.repeat(wrong) == len(wrong) and self._find_wrong(check, np.array(wrong)):
