@@ -14,7 +14,7 @@ sim_store_planted = executable('sim_store_planted', sim_sources, include_directo
   build_by_default: false)
 foreach first : ['1', '46']
   test('store simulator, seeds from ' + first, sim_store, args: ['--only', 'crashes', '--first', first, '--seeds', '45'],
-    suite: 'sim', timeout: 300)
+    suite: first == '1' ? 'sim' : 'long', timeout: 300)
 endforeach
 test('store simulator, a doubt ends with its segments', sim_store, args: ['--only', 'both', '--seed', '4340'], suite: 'sim')
 test('store aging, seeds from 1', sim_store, args: ['--only', 'aging', '--seeds', '8'], suite: 'sim', timeout: 300)

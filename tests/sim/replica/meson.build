@@ -20,7 +20,7 @@ test('replication, a late copy does not replace an invalidated write', executabl
 test('simulator of replication', sim_replica, args: ['--seeds', '20'], suite: 'sim', timeout: 240)
 foreach first : [21, 81, 141]
   test('replication, 60 seeds from @0@'.format(first), sim_replica,
-    args: ['--first', first.to_string(), '--seeds', '60'], suite: 'sim', timeout: 600)
+    args: ['--first', first.to_string(), '--seeds', '60'], suite: first == 21 ? 'sim' : 'long', timeout: 600)
 endforeach
 foreach case : [['planned changes at factor 2', '205'], ['outages during changes at factor 3', '212']]
   test('replication, ' + case[0], sim_replica, args: ['--first', case[1], '--seeds', '1'], suite: 'sim_asan', timeout: 600)

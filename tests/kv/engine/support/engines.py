@@ -337,7 +337,8 @@ def check_types(engine):
     """Runs mypy on an adapter, with the annotations of the installed engine."""
     executable = [TOOL, "in", engine, "python", "-c", "import sys; print(sys.executable)"]
     command = [ROOT / ".venv/bin/mypy", "--config-file", SUPPORT / "mypy.ini"]
-    command += ["--cache-dir", ROOT / f"build-lint/mypy-{engine}", "-p", f"orbitkv.{engine}"]
+    command += ["--cache-dir", ROOT / f".deps/engines/cache/mypy-{engine}"]
+    command += ["-p", f"orbitkv.{engine}"]
     command += ["--python-executable", subprocess.check_output(executable).strip()]
     done = subprocess.run(command, cwd=ROOT / "python", capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
