@@ -89,6 +89,10 @@ static void need_new_key(struct oc_marks *m, const struct oc_replacement *r) {
     }
     stream->state = OC_STREAM_CROWDED;
     stream->arrivals = STREAM_KEYS;
+    /* After the next sync, the same keys will replace synced values again. */
+    if (m->of_synced.state == OC_STREAM_CROWDED) {
+        m->of_synced.arrivals = STREAM_KEYS;
+    }
     widen(&m->range, r->from, r->version);
     if (r->from == OC_MARKS_ALL) {
         fold_keys(m, OC_MARKS_ALL);

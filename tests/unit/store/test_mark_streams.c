@@ -113,6 +113,26 @@ static void test_an_overflow_outlasts_the_quiet_second_after_a_sync(void **state
     rig_done(&r);
 }
 
+/* Between two syncs, each burst replaces only unsynced values. */
+static void test_a_job_that_rewrites_its_keys_fills_the_table_once(void **state) {
+    struct rig r;
+
+    (void)state;
+    for (unsigned pause_ms = 3000; pause_ms <= 7000; pause_ms += 2000) {
+        open_for_a_stream(&r, OC_SYNC_NONE);
+        for (unsigned burst = 0; burst < 240000 / pause_ms; burst++) {
+            uint64_t waits = 0;
+
+            tick_for_ms(&r, pause_ms);
+            for (unsigned i = 0; i < 50; i++) {
+                waits += waits_of_put(&r, "old", i);
+            }
+            assert_in_range(waits, 0, burst == 0 ? OC_MARKS_KEYS + 1 : 1);
+        }
+        rig_done(&r);
+    }
+}
+
 static void test_a_slow_stream_over_unsynced_values_stops_waiting_and_costs_few(void **state) {
     uint64_t waits = 0;
     struct rig r;
@@ -185,6 +205,7 @@ int main(void) {
         cmocka_unit_test(test_a_slow_stream_of_different_keys_stops_waiting),
         cmocka_unit_test(test_occasional_overwrites_beside_hot_counters_cost_few_values),
         cmocka_unit_test(test_an_overflow_outlasts_the_quiet_second_after_a_sync),
+        cmocka_unit_test(test_a_job_that_rewrites_its_keys_fills_the_table_once),
         cmocka_unit_test(test_a_slow_stream_over_unsynced_values_stops_waiting_and_costs_few),
         cmocka_unit_test(test_overwrites_that_are_synced_one_by_one_never_mark_all),
         cmocka_unit_test(test_hot_keys_that_pause_wait_once_and_never_mark_all),
