@@ -142,6 +142,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             # No pod starts a cluster of its own while DNS lags behind.
             - {name: OCACHE_SEEDS_COMPLETE, value: "true"}
+            # Never force-delete a pod whose host may still be running: reads could then be stale.
             - {name: OCACHE_NODE_ID_UNIQUE, value: "true"}
           ports:
             - {name: grpc, containerPort: 9000}
