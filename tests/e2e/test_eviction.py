@@ -164,7 +164,7 @@ def test_nothing_is_evicted_for_what_libocache_knows_to_be_too_long(new_node):
         assert len(c.list_all()) == 12
 
 
-@pytest.mark.parametrize("policy", ["lru", "fifo", "s3fifo"])
+@pytest.mark.parametrize("policy", ["lru", pytest.param("fifo", marks=pytest.mark.long), "s3fifo"])
 def test_E9_a_value_just_put_is_there(new_node, in_memory, policy):
     """On a full volume of value files that are read all the time, the newest is not the first to go."""
     n = new_node("-max-disk-usage", "48MiB", "-eviction-policy", policy, "-memory", "0", directory=in_memory)

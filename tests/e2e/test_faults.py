@@ -29,7 +29,8 @@ def small_volume(tmp_path):
 
 
 @pytest.mark.parametrize("cap, policy, sizes", [("0", "lru", [20 * KIB]), ("0", "lru", [2 * MIB])] + [
-    (cap, policy, [20 * KIB, 200 * KIB, 2 * MIB]) for cap in ("12MiB", "24MiB", "48MiB") for policy in ("lru", "fifo", "s3fifo")])
+    pytest.param(cap, policy, [20 * KIB, 200 * KIB, 2 * MIB], marks=[pytest.mark.long] * (policy != "lru" and cap != "24MiB"))
+    for cap in ("12MiB", "24MiB", "48MiB") for policy in ("lru", "fifo", "s3fifo")])
 def test_E9_full_volume(new_node, small_volume, cap, policy, sizes):
     """A volume that others fill, with a cap below, at and above its size, and none: values are evicted or puts fail with a clear
     status, reads go on, no byte is wrong, and space that comes back is used."""

@@ -22,7 +22,7 @@ def check(node, expected, etags):
     assert node.metrics()["ocache_corrupt_records_total"] == 0
 
 
-@pytest.mark.parametrize("checkpoint", [True, False])
+@pytest.mark.parametrize("checkpoint", [True, pytest.param(False, marks=pytest.mark.long)])
 @pytest.mark.parametrize("ending", ["clean", "killed"])
 @pytest.mark.parametrize("commit", released_data.FORMATS)
 def test_every_value_is_found(tmp_path, commit, ending, checkpoint):

@@ -95,7 +95,7 @@ def test_a_node_with_another_factor_warns(replicas):
     assert '=""' not in odd.log()
 
 
-@pytest.mark.parametrize("factor", [1, 2, 3])
+@pytest.mark.parametrize("factor", [1, 2, pytest.param(3, marks=pytest.mark.long)])
 def test_join_restart_and_leave_lose_nothing(replicas, factor):
     r = replicas(3, factor)
     r.write(r.nodes[0])
@@ -118,7 +118,7 @@ def test_join_restart_and_leave_lose_nothing(replicas, factor):
     r.check(r.nodes[0])
 
 
-@pytest.mark.parametrize("factor", [2, 3])
+@pytest.mark.parametrize("factor", [2, pytest.param(3, marks=pytest.mark.long)])
 @pytest.mark.parametrize("fault", ["kill", "pause"])
 def test_a_node_that_missed_writes_catches_up(replicas, factor, fault):
     r = replicas(3, factor)

@@ -167,7 +167,7 @@ def scenario(tmp_path, capsys, factor):
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
-    "factor", [pytest.param(f, marks=[pytest.mark.alone] if LONG else []) for f in (1, 2, 3)]
+    "factor", [pytest.param(f, marks=pytest.mark.alone) for f in (1, 2, 3)] if LONG else [2]
 )
 def test_changes_under_load(tmp_path, capsys, factor):
     with scenario(tmp_path, capsys, factor) as s:

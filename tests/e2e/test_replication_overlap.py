@@ -93,7 +93,7 @@ def check_and_overwrite(node, versions, keys, may_refuse=False):
                 return
 
 
-@pytest.mark.parametrize("factor", [1, 2, 3])
+@pytest.mark.parametrize("factor", [1, 2, pytest.param(3, marks=pytest.mark.long)])
 def test_no_order_of_stops_and_starts_returns_an_old_value(cluster, factor):
     seed = int(os.environ.get("OC_SEED", random.randrange(10**9) if LONG else SHORT_SEED))
     print(f"OC_SEED={seed}")

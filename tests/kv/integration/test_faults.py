@@ -77,7 +77,8 @@ def assert_shared(a, b, seed):
 
 
 @pytest.mark.parametrize(
-    ("fault", "transport"), [("kill", "tcp"), ("kill", "shm"), ("stop", "tcp")]
+    ("fault", "transport"),
+    [("kill", "tcp"), pytest.param("kill", "shm", marks=pytest.mark.long), ("stop", "tcp")],
 )
 @pytest.mark.parametrize("victim", ["engine", "source", "requester", "etcd"])
 def test_a_fault_at_any_step_gives_no_wrong_byte_and_leaves_nothing(kv, victim, fault, transport):

@@ -244,6 +244,7 @@ def test_the_next_fetches_of_a_long_prefix_start_early(kv):
     wait_idle(a, b)
 
 
+@pytest.mark.long
 def test_an_evicted_window_is_refused_and_then_replaced(kv):
     kv.use("tcp")
     etcd = kv.etcd()

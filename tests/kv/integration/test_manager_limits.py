@@ -120,7 +120,10 @@ def test_the_page_of_namespaces_has_a_limit(manager):
 # ---- long work on the control thread ----
 
 
-@pytest.mark.parametrize("how", ["drop", "cleanup", "release", "save"])
+@pytest.mark.parametrize(
+    "how",
+    ["drop", "save", *(pytest.param(h, marks=pytest.mark.long) for h in ("cleanup", "release"))],
+)
 def test_a_million_blocks_are_freed_in_steps(kv, how):
     manager, count = kv.manager("--pool-size=256mb"), 1000000
     cache, keys = manager.connect(), [struct.pack("<I", i) for i in range(count)]

@@ -132,7 +132,12 @@ def test_garbage_and_silent_requesters_disturb_nobody(kv):
 
 @pytest.mark.parametrize(
     ("slots", "count"),
-    [([3], 2500), ([20_001], 300), ([MIB], 40), ([192 * KIB + 1, 5, 70_000], 20)],
+    [
+        ([3], 2500),
+        pytest.param([20_001], 300, marks=pytest.mark.long),
+        pytest.param([MIB], 40, marks=pytest.mark.long),
+        ([192 * KIB + 1, 5, 70_000], 20),
+    ],
 )
 def test_a_prefix_comes_from_the_peer_once(kv, transport, slots, count):
     kv.control_clock()
