@@ -159,16 +159,20 @@ class Model:
                 self.evicted_from[key] = []
 
     def settle(self, key, op):
-        """After a restart: this one is in force, the others did not happen or are overwritten."""
+        """After a restart: this one is in force, the others did not happen or are overwritten. A read cannot tell
+        puts of the same bytes apart, such as two empty ones with different TTLs, so all of those stay possible."""
         with self.lock:
-            if op.ended is None:
-                op.ended = self.tick()
-                op.ended_s = time.time()
+            equal = [o for o in self.keys[key]
+                     if o is not op and o.size is not None and o.size == op.size and o.value(key) == op.value(key)]
+            for o in (op, *equal):
+                if o.ended is None:
+                    o.ended = self.tick()
+                    o.ended_s = time.time()
             if self.evicts and op.size is None:
                 # Evicted by this process, or by the one before it: its record may still be there.
                 known = [o for o, _ in self.evicted_from[key]]
                 self.evicted_from[key] += [(o, op.ended) for o in self.keys[key] if o.size is not None and o not in known]
-            self.keys[key] = [op]
+            self.keys[key] = [op, *equal]
             self.begun[key] = []
 
 
