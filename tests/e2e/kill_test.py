@@ -159,20 +159,20 @@ class Model:
                 self.evicted_from[key] = []
 
     def settle(self, key, op):
-        """After a restart: this one is in force, the others did not happen or are overwritten. A read cannot tell
-        puts of the same bytes apart, such as two empty ones with different TTLs, so all of those stay possible."""
+        """After a restart: this one is in force, the others did not happen or are overwritten. A read cannot distinguish
+        puts of identical values, such as two empty ones with different TTLs, so all of them remain candidates."""
         with self.lock:
-            equal = [o for o in self.keys[key]
-                     if o is not op and o.size is not None and o.size == op.size and o.value(key) == op.value(key)]
-            for o in (op, *equal):
-                if o.ended is None:
-                    o.ended = self.tick()
-                    o.ended_s = time.time()
+            other_puts = [put for put in self.keys[key] if put is not op and put.size is not None]
+            candidates = [op] + [put for put in other_puts if put.size == op.size and put.value(key) == op.value(key)]
+            unacknowledged = [candidate for candidate in candidates if candidate.ended is None]
+            for candidate in unacknowledged:
+                candidate.ended = self.tick()
+                candidate.ended_s = time.time()
             if self.evicts and op.size is None:
                 # Evicted by this process, or by the one before it: its record may still be there.
                 known = [o for o, _ in self.evicted_from[key]]
                 self.evicted_from[key] += [(o, op.ended) for o in self.keys[key] if o.size is not None and o not in known]
-            self.keys[key] = [op, *equal]
+            self.keys[key] = candidates
             self.begun[key] = []
 
 

@@ -7,6 +7,8 @@ from pathlib import Path
 import kill_test
 import pytest
 
+KEY = "key/0000"
+
 
 @pytest.mark.timeout(900)
 def test_a_killed_node_loses_nothing_that_it_acknowledged(tmp_path):
@@ -18,22 +20,23 @@ def test_a_killed_node_loses_nothing_that_it_acknowledged(tmp_path):
     assert "7 rounds" in done.stdout
 
 
-@pytest.mark.parametrize("is_overwritten", [False, True])
-def test_the_model_keeps_both_of_two_concurrent_empty_puts(is_overwritten):
-    """Only the first has a TTL. If it began after the second had ended, its expiry must hold."""
-    model, key = kill_test.Model(), "key/0000"
-    expiring = None if is_overwritten else model.begin(key, 0, ttl=2)
-    model.acknowledge(key, model.begin(key, 0))
-    expiring = expiring or model.begin(key, 0, ttl=2)
-    model.acknowledge(key, expiring)
-
-    def read():
-        return kill_test.check(model, key, b"", model.snapshot(key), "a read")
-
-    model.settle(key, read())
+def read_after_expiry(model, expiring):
+    """Reads an empty value after a restart, and again once the TTL of `expiring` has passed."""
+    model.acknowledge(KEY, expiring)
+    model.settle(KEY, kill_test.check(model, KEY, b"", model.snapshot(KEY), "the first read"))
     expiring.ended_s -= 60
-    if is_overwritten:
-        with pytest.raises(kill_test.Failure):
-            read()
-    else:
-        assert read().ttl == 0
+    return kill_test.check(model, KEY, b"", model.snapshot(KEY), "the second read")
+
+
+def test_the_model_allows_either_of_two_concurrent_empty_puts():
+    model = kill_test.Model()
+    expiring = model.begin(KEY, 0, ttl=2)
+    model.acknowledge(KEY, model.begin(KEY, 0))
+    assert read_after_expiry(model, expiring).ttl == 0
+
+
+def test_the_model_rejects_an_overwritten_empty_put():
+    model = kill_test.Model()
+    model.acknowledge(KEY, model.begin(KEY, 0))
+    with pytest.raises(kill_test.Failure, match="the second read"):
+        read_after_expiry(model, model.begin(KEY, 0, ttl=2))
