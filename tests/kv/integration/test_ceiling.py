@@ -257,15 +257,22 @@ def test_a_cluster_whose_peers_supply_the_hits_gains_nothing(kv):
 @pytest.fixture
 def pair(kv):
     """Host b has missed 64 prompts that only host a has evicted, and a has missed 128 new ones."""
-    etcd, flags = kv.etcd(), ("--pooling=off", f"--pool-size={8 * PROMPT}", *PATIENT)
+    etcd, flags = kv.etcd(), ("--pooling=off", f"--pool-size={64 * PROMPT}", *PATIENT)
     b, a = (kv.member(etcd, node, "b", *flags) for node in "ba")
-    for manager, prompts in (a, 128), (b, 64):
-        if manager is b:
-            # A peer's evictions seem earlier by the delay of the call that asks for them.
-            time.sleep(2)
+
+    def miss(manager, prompts):
         blocks = blocks_of(manager)
-        assert sum(serve(blocks, prompt) for prompt in range(prompts)) == 0
+        assert sum(serve(blocks, prompt) for prompt in prompts) == 0
         manager.sync()
+
+    # The managers compare times only as exactly as the delay of their calls allows. So no block is
+    # evicted within 2 s of a miss of it.
+    miss(a, range(64))
+    time.sleep(2)
+    miss(a, range(64, 128))
+    assert a.metric("orbitkv_cache_block_evictions_total") == 64 * LENGTH
+    time.sleep(2)
+    miss(b, range(64))
     return a, b
 
 
