@@ -431,7 +431,7 @@ int oc_opts_check_protection(struct oc_opts *o, char *const *envp, struct oc_err
         for (char *const *var = envp; var != NULL && *var != NULL; var++) {
             struct oc_span name = oc_span(*var, strcspn(*var, "="));
 
-            if (!is_variable(o, name) && looks_like(*var, env, o->table->env_prefix)) {
+            if (looks_like(*var, env, o->table->env_prefix) && !is_variable(o, name)) {
                 return oc_error_set(err, OC_E_INVALID,
                                     "environment %.*s is not an option, which could leave the "
                                     "server unprotected: did you mean %s?",
