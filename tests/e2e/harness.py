@@ -73,8 +73,9 @@ def drop_stubs():
 
 def wait_for(condition, timeout_s=60.0, what="condition"):
     """Polls until `condition` returns something true, and returns that. A look that is dear (a walk of the data directory)
-    is taken less often: waiting takes a tenth of a CPU, or four looks a second."""
-    deadline = time.monotonic() + timeout_s
+    is taken less often: waiting takes a tenth of a CPU, or four looks a second. A long wait looks less often too."""
+    began = time.monotonic()
+    deadline = began + timeout_s
     while True:
         cpu_s = time.thread_time()
         value = condition()
@@ -82,7 +83,8 @@ def wait_for(condition, timeout_s=60.0, what="condition"):
             return value
         if time.monotonic() > deadline:
             raise AssertionError(f"timed out after {timeout_s} s waiting for {what}")
-        time.sleep(min(max(9 * (time.thread_time() - cpu_s), 0.01), 0.25))
+        least_s = min(0.01 + (time.monotonic() - began) / 10, 0.1)
+        time.sleep(min(max(9 * (time.thread_time() - cpu_s), least_s), 0.25))
 
 
 def http_get(url, timeout_s=30.0, method="GET", token=None):

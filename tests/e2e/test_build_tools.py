@@ -115,6 +115,7 @@ def test_another_archive_of_llhttp_is_refused(tmp_path, place):
     assert not (tmp_path / "out").exists()
 
 
+@pytest.mark.long
 @pytest.mark.needs("network", "mounts")
 def test_a_denied_privilege_is_a_skip_for_users_and_a_failure_in_ci(tmp_path):
     report = tmp_path / "report.xml"
@@ -129,6 +130,7 @@ def test_a_denied_privilege_is_a_skip_for_users_and_a_failure_in_ci(tmp_path):
     assert run("tools/check-results", report, OC_REQUIRE_ALL="1", status=1).count("failed\t") == 2
 
 
+@pytest.mark.long
 def test_tests_reach_their_node_in_spite_of_a_proxy(tmp_path):
     test = "tests/e2e/test_ttl.py::test_T1_expires_at_the_right_second[2-10]"
     proxy = dict.fromkeys(("http_proxy", "https_proxy"), "http://127.0.0.1:1")

@@ -150,6 +150,7 @@ def test_keys_go_to_their_owners():
         assert seen == 3
 
 
+@pytest.mark.long
 def test_owners_of_ten_thousand_keys():
     with cluster_of(5, tokens=512) as (servers, cluster):
         cluster["nodes"][3]["status"] = 2  # LEAVING: owns nothing

@@ -84,6 +84,7 @@ def fnv1a32(key):
     return h
 
 
+@pytest.mark.long
 def test_keys_are_spread_over_addresses():
     with PyServer() as a, PyServer() as b, PyServer() as c:
         servers = [a, b, c]

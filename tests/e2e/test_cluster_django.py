@@ -77,6 +77,7 @@ def add_nodes(tmp_path, monkeypatch):
         yield add
 
 
+@pytest.mark.long
 def test_django_on_a_cluster_with_tls_and_on_a_node_with_a_later_certificate(add_nodes):
     start_node, show_topology, issue_certificate = blocks((GUIDE, "Secure a cluster"), "sh")
     [caches] = blocks(("reference/object/frameworks",), "python")

@@ -177,6 +177,7 @@ def elsewhere(host):
     host.run("ip", "route", "add", "default", "via", "10.78.0.254")
 
 
+@pytest.mark.long
 @in_namespace
 def test_the_first_node_learns_from_the_second_where_it_is_reached(network, guests):
     elsewhere(network[1])
@@ -206,6 +207,7 @@ def test_seeds_whose_names_come_later_decide(network, guests, tmp_path):
     assert "10.78.0.1" not in two.log()
 
 
+@pytest.mark.long
 @in_namespace
 def test_a_node_that_starts_before_its_network(network, guests):
     network[1].run("ip", "addr", "flush", "dev", "oc-eth")
@@ -217,6 +219,7 @@ def test_a_node_that_starts_before_its_network(network, guests):
     assert "127.0.0.1" not in two.log()
 
 
+@pytest.mark.long
 @in_namespace
 def test_addresses_that_are_written_down_are_told(network, guests, tmp_path):
     """7.3.13: of a host name, or of a router in front."""
@@ -234,6 +237,7 @@ def test_addresses_that_are_written_down_are_told(network, guests, tmp_path):
 
 # ---- services ----
 
+@pytest.mark.long
 @in_namespace
 def test_seeds_behind_srv_records_that_change(network, guests, tmp_path):
     service = "_gossip._tcp.ocache.test"

@@ -80,7 +80,9 @@ def test_a_node_joins_although_its_name_is_wrong(net, leads_to):
     assert (one.metrics()[MISDIRECTED] > 0) == (leads_to == "a member")
 
 
-@pytest.mark.parametrize("certified", ["DNS:n2.test", "IP:127.0.0.2"])
+@pytest.mark.parametrize(
+    "certified", ["DNS:n2.test", pytest.param("IP:127.0.0.2", marks=pytest.mark.long)]
+)
 def test_the_certificate_must_still_have_the_name(net, certified):
     pki = Certificates(net.folder).names("DNS:n1.test").issue("1").names(certified).issue("2")
     tls = ssl.create_default_context(cafile=pki.path("ca.pem"))

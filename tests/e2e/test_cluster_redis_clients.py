@@ -97,6 +97,7 @@ def stored_on(node, prefix):
     return set(page.keys)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("factor", [2, pytest.param(3, marks=pytest.mark.long)])
 def test_django_redis_clears_full_nodes_behind_haproxy(cluster, stack, tmp_path, factor):
     nodes = cluster("-replication-factor", factor, "-max-disk-usage", "16MiB")
@@ -179,6 +180,7 @@ def test_a_cursor_shows_no_key_of_another_token(cluster, stack, tmp_path):
     assert refusal[0] == grpc.StatusCode.PERMISSION_DENIED
 
 
+@pytest.mark.long
 def test_redis_py_holds_a_lock_for_three_times_its_ttl(cluster, stack, tmp_path):
     nodes, ttl_s = cluster("-replication-factor", 2), 15
     settle(nodes)

@@ -236,7 +236,7 @@ def test_C17_a_node_that_cannot_listen_never_becomes_routable(cluster):
     assert one.sees(active=1)
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+@pytest.mark.parametrize("number", [signal.SIGTERM, pytest.param(signal.SIGINT, marks=pytest.mark.long)])
 def test_C18_a_graceful_leave_disturbs_no_writer(cluster, client_of, number):
     one = cluster.add([])
     two, three = cluster.add([one]), cluster.add([one])

@@ -6,6 +6,7 @@ import os
 import subprocess
 from pathlib import Path
 
+import pytest
 from cluster import LONGEST_LEASE, start_together
 from harness import wait_for
 from history import replicas, verdicts
@@ -13,6 +14,7 @@ from launch import binary, program_env
 from writes import is_steady
 
 
+@pytest.mark.long
 def test_no_request_fails_when_connections_run_out_of_stream_ids(tmp_path):
     library, source = tmp_path / "last_streams.so", Path(__file__).with_name("last_streams.c")
     options = ["-D_GNU_SOURCE", "-shared", "-fPIC", "-lnghttp2"]

@@ -175,6 +175,7 @@ def test_every_alert_rings_where_it_must_and_only_there(tmp_path):
         assert rule["labels"]["severity"] in ("page", "ticket")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("wrong", ["({}) and vector(0) > 1", "sum by (instance) ({{__name__=~'.+'}}) > -1"])
 def test_the_alerts_test_notices_each_rule(tmp_path, wrong):
     """Alerts that never ring, and ones that always do, are found, each of them."""

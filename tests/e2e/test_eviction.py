@@ -38,7 +38,7 @@ def put_many(c, prefix, count, size):
         assert all(call.result().success for call in calls)
 
 
-@pytest.mark.parametrize("policy", ["lru", "fifo", "s3fifo"])
+@pytest.mark.parametrize("policy", ["lru", pytest.param("fifo", marks=pytest.mark.long), "s3fifo"])
 @pytest.mark.parametrize("size", [30 * KIB, 700 * KIB])
 def test_E1_no_put_is_refused_and_the_cap_holds(new_node, in_memory, policy, size):
     """Twice the cap is written: every put succeeds, new values are there, bytes stay below the cap, and not far below."""
@@ -62,7 +62,7 @@ def test_E1_no_put_is_refused_and_the_cap_holds(new_node, in_memory, policy, siz
     assert n.stop() == 0
 
 
-@pytest.mark.parametrize("policy", ["lru", "fifo", "s3fifo"])
+@pytest.mark.parametrize("policy", ["lru", pytest.param("fifo", marks=pytest.mark.long), "s3fifo"])
 def test_E1_it_evicts_down_to_nine_tenths(new_node, in_memory, policy):
     """Once the cap was reached, nine tenths of it are in use at every moment, nearly all by values that are there."""
     cap = 96 * MIB
@@ -105,6 +105,7 @@ def test_E2_E3_reads_protect_with_lru_also_over_a_restart(new_node):
         assert len(left) < 100
 
 
+@pytest.mark.long
 def test_E2_reads_protect_wherever_they_were_answered(new_node):
     """Values read once from memory, and pushed out of it by others, stay on the disk as those read from the disk do."""
     size = 12_000  # the greatest that enter memory as they are put

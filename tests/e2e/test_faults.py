@@ -348,6 +348,7 @@ def test_8_5_torn_tail_of_the_log(new_node):
         assert c.get("k99") == b"again" and len(c.list_all()) == 100
 
 
+@pytest.mark.long
 def test_8_5_kill_loses_nothing_acknowledged(tmp_path):
     """Two rounds of load, kill -9 and a comparison with a model, the second with a cap that evicts."""
     done = subprocess.run([sys.executable, os.path.join(os.path.dirname(os.path.abspath(__file__)), "kill_test.py"), "--rounds", "2",

@@ -124,7 +124,11 @@ def test_etcd_is_unpacked_for_a_user_without_a_name(host):
     ],
     ids=["home", "no-home", "ccache-dir", "ccache-as-cc"],
 )
-@pytest.mark.parametrize("command", [["./quickstart"], ["./check", "build"]], ids=" ".join)
+@pytest.mark.parametrize(
+    "command",
+    [["./quickstart"], pytest.param(["./check", "build"], marks=pytest.mark.long)],
+    ids=" ".join,
+)
 def test_ccache_compiles_without_a_writable_home(host, command, variables, is_cached):
     host.program("tools/deps", "")
     host.program("bin/meson", "mkdir -p build build-check/gcc")

@@ -140,6 +140,7 @@ def refused(node, reason):
     return node.metrics()[f'ocache_cluster_gossip_refused_total{{reason="{reason}"}}']
 
 
+@pytest.mark.long
 def test_connections_that_say_little_keep_nobody_out(nodes):
     attacks = [Attack(nodes[0], 350, b""), Attack(nodes[0], 350, PACKET, b"x")]
     try:
@@ -186,6 +187,7 @@ def test_datagrams_are_survived(nodes):
     assert victim.rss_bytes() - before < 64 * MIB or sanitized(victim)
 
 
+@pytest.mark.long
 def test_bytes_without_end_are_bounded(nodes):
     victim, packet = nodes[0], bomb()
     before = victim.rss_bytes()

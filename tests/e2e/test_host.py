@@ -103,6 +103,7 @@ def peak_bytes(node):
         return next(int(line.split()[1]) << 10 for line in f if line.startswith("VmHWM"))
 
 
+@pytest.mark.long
 @pytest.mark.timeout(300)
 def test_the_index_stays_within_the_memory_limit(new_node, tmp_path):
     """The keys need 100 MB. One node is given them under a limit, and one finds them on disk."""

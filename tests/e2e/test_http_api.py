@@ -841,6 +841,7 @@ def test_token_is_asked_for(new_node, tmp_path):
             assert api("DELETE", "/v1/cache/k", headers=good).json() == DONE
 
 
+@pytest.mark.long
 def test_F14_many_slow_peers(new_node):
     """More uploads and downloads that stand still than there are buffers: memory stays bounded and small values get
     through. Those that stand still are given up, as over gRPC."""

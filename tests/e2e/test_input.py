@@ -489,6 +489,7 @@ def test_the_unit_lets_a_node_list_its_addresses():
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("offered", "wanted", "unwanted"),
     [
@@ -522,6 +523,7 @@ def test_deps_installs_what_the_release_offers(tmp_path, offered, wanted, unwant
     assert set((tmp_path / "asked").read_text().split()) & (wanted | unwanted) == wanted
 
 
+@pytest.mark.long
 @pytest.mark.timeout(300)
 def test_the_build_is_configured_without_cmocka(tmp_path):
     hide = 'case "$*" in *cmocka*) exit 1 ;; esac; exec pkg-config "$@"'

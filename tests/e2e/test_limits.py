@@ -76,7 +76,7 @@ def test_a_limit_on_file_sizes_ends_no_node(confined, limit, refused):
     assert n.stop() == 0
 
 
-@pytest.mark.parametrize("sync", ["none", "interval", "always"])
+@pytest.mark.parametrize("sync", ["none", pytest.param("interval", marks=pytest.mark.long), pytest.param("always", marks=pytest.mark.long)])
 def test_few_open_files_lose_nothing(confined, sync):
     """More value files, readers and clients than may be open: some calls fail with a status, nothing acknowledged is lost,
     no sync fails, and who comes afterwards is served."""
@@ -231,7 +231,7 @@ def take_all_inodes(path):
             os.close(tempfile.mkstemp(dir=path)[0])
 
 
-@pytest.mark.parametrize("size", [20_000, 300_000])
+@pytest.mark.parametrize("size", [pytest.param(20_000, marks=pytest.mark.long), 300_000])
 def test_a_neighbour_that_takes_every_inode_costs_only_what_new_values_replace(new_node, tmp_path, size):
     with tmpfs(tmp_path, "size=600m,nr_inodes=1000") as path:
         n = new_node("-memory", "0", "-max-disk-usage", "0", "-segment-size", "1MiB", directory=path / "data")
@@ -303,6 +303,7 @@ def test_the_largest_upload_of_unknown_length_is_refused(new_node, size):
         assert largest.recv(4096).startswith(b"HTTP/1.1 429 ")
 
 
+@pytest.mark.long
 def test_many_refused_uploads_evict_an_eighth_and_48_mib_at_most(new_node):
     n = new_node("-memory", "0", "-max-disk-usage", "512MiB")
     chunk = b"100000\r\n" + bytes(MIB) + b"\r\n"

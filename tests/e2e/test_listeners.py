@@ -90,7 +90,8 @@ def cases():
         yield pytest.param(row, check_connections, None, id=f"{row.row}-connections", marks=marks)
         for name in dir(row):
             if (kind := name.partition("_")[0]) in CHECKS:
-                yield pytest.param(row, CHECKS[kind], name, id=f"{row.row}-{name}", marks=marks)
+                own = marks + [pytest.mark.long] * (kind == "costly")
+                yield pytest.param(row, CHECKS[kind], name, id=f"{row.row}-{name}", marks=own)
 
 
 @pytest.mark.parametrize(("row", "check", "case"), list(cases()))

@@ -92,6 +92,7 @@ def everything(node):
         wait_for(lambda: new_writes_succeed(w), 120, "conditional writes to succeed")
 
 
+@pytest.mark.long
 @pytest.mark.timeout(180)
 def test_every_series_moves(cluster):
     nodes = cluster(3)

@@ -362,6 +362,7 @@ def test_others_are_served_while_many_keys_go(new_node):
         assert c.list_all() == ["stays"]
 
 
+@pytest.mark.long
 def test_a_cancelled_deletion_stops_on_the_way(new_node):
     n = new_node("-workers", "1")
     keys = [f"gone/{i:05d}" for i in range(40000)]

@@ -55,6 +55,7 @@ def read_at_owners(nodes):
     return found
 
 
+@pytest.mark.long
 @in_namespace
 def test_after_a_partition_every_node_counts_what_it_serves_from_before(five):
     nodes = five()

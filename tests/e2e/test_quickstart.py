@@ -119,6 +119,7 @@ def test_two_managers_twice_in_a_row(quickstart, tmp_path):
     assert "no node" in quickstart("stop")
 
 
+@pytest.mark.long
 @pytest.mark.needs("network", "mounts")
 def test_stop_works_where_process_1_reaps_nothing(quickstart, tmp_path):
     env = clean_env(OCACHE_QUICKSTART_BUILT="1", ETCD_BIN=os.environ.get("ETCD_BIN", os.path.join(ROOT, ".deps/bin/etcd")))

@@ -119,7 +119,7 @@ def test_join_restart_and_leave_lose_nothing(replicas, factor):
 
 
 @pytest.mark.parametrize("factor", [2, pytest.param(3, marks=pytest.mark.long)])
-@pytest.mark.parametrize("fault", ["kill", "pause"])
+@pytest.mark.parametrize("fault", ["kill", pytest.param("pause", marks=pytest.mark.long)])
 def test_a_node_that_missed_writes_catches_up(replicas, factor, fault):
     r = replicas(3, factor)
     r.write(r.nodes[0])

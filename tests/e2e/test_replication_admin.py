@@ -166,6 +166,7 @@ def test_a_killed_node_can_be_forgotten_as_soon_as_it_is_shown_as_down(replicas)
     r.check(three)
 
 
+@pytest.mark.long
 def test_the_under_replicated_share_is_an_upper_bound_while_members_fill(replicas):
     """At four values a second, the members are filling for minutes."""
     r = replicas(3, 2, "-migration-bytes-per-second", "16KiB")
@@ -307,6 +308,7 @@ def test_drain_names_the_member_that_is_down(replicas):
     r.check(one)
 
 
+@pytest.mark.long
 def test_a_drain_has_a_bar_and_survives_a_crash(replicas):
     """At four values a second the drain cannot end before the crash."""
     r = replicas(2, 1, "-migration-bytes-per-second", "16KiB")

@@ -24,7 +24,10 @@ def settle(nodes):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("factor", [1, pytest.param(2, marks=pytest.mark.faults), 3])
+@pytest.mark.parametrize(
+    "factor",
+    [pytest.param(1, marks=pytest.mark.long), pytest.param(2, marks=pytest.mark.faults), 3],
+)
 def test_counters_across_a_restart_a_crash_a_pause_and_a_join(replicas, factor):  # noqa: F811
     r = replicas(3, factor)
     settle(r.nodes)

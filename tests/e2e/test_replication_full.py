@@ -97,6 +97,7 @@ def test_a_drain_exchanges_only_unread_values_for_read_ones(cluster):
     assert len(hits(a, own)) >= len(own) - len(brought) - SLACK
 
 
+@pytest.mark.long
 def test_a_drain_displaces_no_read_values(cluster):
     nodes = a, b = cluster(2, 1, *ARGS)
     hits(a, fill(nodes))

@@ -165,6 +165,7 @@ def scenario(tmp_path, capsys, factor):
     assert s.failures == []
 
 
+@pytest.mark.long
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     "factor", [pytest.param(f, marks=pytest.mark.alone) for f in (1, 2, 3)] if LONG else [2]

@@ -109,6 +109,7 @@ def test_emptied_nodes_wait_for_all_their_seeds(nodes, tmp_path):
         close_all([silent])
 
 
+@pytest.mark.long
 @in_namespace
 def test_a_seed_counts_if_it_answers_at_an_address_that_gossip_does_not_list(nodes):
     """As behind NAT, or for a minute after a node has moved."""

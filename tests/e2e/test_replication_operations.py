@@ -202,6 +202,7 @@ def test_a_read_is_served_by_the_copy_that_exists(cluster, size):
     assert count(large, "values_lent_total") > len(wanted) / 8
 
 
+@pytest.mark.long
 def test_keys_in_use_outlive_their_primary_on_a_full_cache(cluster):
     nodes = a, b = form(cluster(2, 2, "-max-disk-usage", "8MiB"))
     hot = write(a, {f"{i}/hot": pattern(2000, i) for i in range(60)})
@@ -226,7 +227,7 @@ def test_a_rolling_replacement_that_waits_for_ready_loses_nothing(cluster):
     wait_for(lambda: probe_failure(nodes[0], "/ready/restart") is None, 60, "all copies")
 
 
-@pytest.mark.parametrize("heartbeat_timeout", ["5s", "10m"])
+@pytest.mark.parametrize("heartbeat_timeout", ["5s", pytest.param("10m", marks=pytest.mark.long)])
 def test_the_restart_probe_sees_a_dead_member_while_replication_is_off(cluster, heartbeat_timeout):
     """With the short timeout the ring notices first, and with the long one gossip does."""
     nodes = replicating, plain, victim = cluster(3, 1, "-heartbeat-timeout", heartbeat_timeout)

@@ -81,6 +81,7 @@ def secrets(tmp_path, factor):
     close_all(cluster.nodes)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("factor", "before", "after", "cause"),
     [

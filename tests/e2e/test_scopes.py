@@ -188,7 +188,7 @@ def keys_on_each_node(node, client, area):
     raise AssertionError("one node owns all keys")
 
 
-@pytest.mark.parametrize("area", ["a", "b"])
+@pytest.mark.parametrize("area", ["a", pytest.param("b", marks=pytest.mark.long)])
 def test_keys(server, area):
     def check_effect(key, before, writes, what):
         """Returns the state for the next request, in which the key has a value again."""

@@ -136,6 +136,7 @@ def test_F14_slow_writers_hold_little_memory(new_node, tmp_path):
     assert n.stop() == 0
 
 
+@pytest.mark.long
 def test_F14_many_large_streams_at_once(new_node):
     """400 MiB are on their way up before the first upload ends, and all are read at once."""
     n = new_node(*LITTLE)

@@ -20,6 +20,7 @@ def near(shown, expected):
         return shown == expected
 
 
+@pytest.mark.long
 def test_blocks(new_node):
     for program in ("curl", "jq"):
         if shutil.which(program) is None:

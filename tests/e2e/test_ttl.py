@@ -271,6 +271,7 @@ def test_T7_a_start_with_the_clock_behind_reports_what_it_drops(new_node, tmp_pa
     assert "lost writes" not in n.log()
 
 
+@pytest.mark.long
 def test_T7_steps_over_hours_and_crashes(new_node, tmp_path):
     """Whatever the wall clock does, also while no process runs: the last value is the one that is read, what was read stays
     in front of what was not, and no put is refused."""

@@ -62,7 +62,9 @@ def test_a_full_port_gives_a_new_connection_time_for_its_handshake(kv, tmp_path,
     assert time.monotonic() - start > 0.49  # OC_KV_CROWDED_NEW_MS, less a tick of the loop's clock
 
 
-@pytest.mark.parametrize("secure", [False, True], ids=["plain", "tls"])
+@pytest.mark.parametrize(
+    "secure", [False, pytest.param(True, marks=pytest.mark.long)], ids=["plain", "tls"]
+)
 def test_readers_that_need_more_connections_than_the_source_has_take_turns(kv, tmp_path, secure):
     etcd, pki = kv.etcd(), Pki(tmp_path)
 
@@ -80,6 +82,7 @@ def test_readers_that_need_more_connections_than_the_source_has_take_turns(kv, t
     assert "the transfer port has reached its limit" in source.log()
 
 
+@pytest.mark.long
 def test_a_reader_of_many_peers_keeps_descriptors_for_its_ssd(kv):
     etcd, files = kv.etcd(), 200  # For 14 connections, which is fewer than the sources.
     flags = [*PATIENT, "--transport=tcp", "--pooling=off", "--pool-size=16mb"]

@@ -43,7 +43,7 @@ def test_metrics_and_status_show_the_size_that_would_hit(looped):
     assert re.search(r"RETAINED\nlocal +1 +1.0 MiB / 4.0 MiB", text)
 
 
-@pytest.mark.parametrize("asks", ["lookup", "find"])
+@pytest.mark.parametrize("asks", ["lookup", pytest.param("find", marks=pytest.mark.long)])
 def test_it_covers_engines_that_restore_only_what_they_have_looked_up(kv, asks):
     def replay(scale):
         manager = kv.manager(f"--pool-size={int(32 * scale)}mb")

@@ -78,7 +78,11 @@ def assert_shared(a, b, seed):
 
 @pytest.mark.parametrize(
     ("fault", "transport"),
-    [("kill", "tcp"), pytest.param("kill", "shm", marks=pytest.mark.long), ("stop", "tcp")],
+    [
+        ("kill", "tcp"),
+        pytest.param("kill", "shm", marks=pytest.mark.long),
+        pytest.param("stop", "tcp", marks=pytest.mark.long),
+    ],
 )
 @pytest.mark.parametrize("victim", ["engine", "source", "requester", "etcd"])
 def test_a_fault_at_any_step_gives_no_wrong_byte_and_leaves_nothing(kv, victim, fault, transport):

@@ -23,6 +23,7 @@ def start(kv, readers):
     return join(kv, kv.etcd(), [f"m{i}" for i in range(1 + readers)], ["m0"], *FLAGS)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("transport_name", ["tcp", pytest.param("shm", marks=pytest.mark.long)])
 def test_the_first_source_sends_a_prefix_three_times_for_sixteen_requesters(kv, transport_name):
     kv.use(transport_name)

@@ -107,6 +107,7 @@ def test_an_engine_goes_before_a_burst_of_questions(kv, manager):
     assert sum(b'"blocks":1' in answer for answer in answers) > 16
 
 
+@pytest.mark.long
 def test_the_page_of_namespaces_has_a_limit(manager):
     opened = [
         cache.namespace("model", KIB)
@@ -122,7 +123,11 @@ def test_the_page_of_namespaces_has_a_limit(manager):
 
 @pytest.mark.parametrize(
     "how",
-    ["drop", "save", *(pytest.param(h, marks=pytest.mark.long) for h in ("cleanup", "release"))],
+    [
+        "drop",
+        pytest.param("save", marks=pytest.mark.long),
+        *(pytest.param(h, marks=pytest.mark.long) for h in ("cleanup", "release")),
+    ],
 )
 def test_a_million_blocks_are_freed_in_steps(kv, how):
     manager, count = kv.manager("--pool-size=256mb"), 1000000

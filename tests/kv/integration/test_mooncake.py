@@ -43,7 +43,7 @@ def mooncake_port(manager):
     return int(re.findall(r"started Mooncake.* port=(\d+)", manager.log())[-1])
 
 
-@pytest.mark.parametrize("fault", ["killed", "stopped"])
+@pytest.mark.parametrize("fault", ["killed", pytest.param("stopped", marks=pytest.mark.long)])
 def test_a_source_fails_in_mid_read(kv, fault):
     kv.control_clock()
     kv.use("mooncake", isolate=False)

@@ -74,6 +74,7 @@ def put_old_meson_first(folder, monkeypatch):
     monkeypatch.setenv("PATH", str(folder), prepend=":")
 
 
+@pytest.mark.long
 def test_with_an_old_meson_an_old_library_gives_one_message(tmp_path, monkeypatch):
     put_old_meson_first(tmp_path, monkeypatch)
     (tmp_path / "libnghttp2.pc").write_text("Name: nghttp2\nDescription: old\nVersion: 1.40.0\n")

@@ -22,7 +22,7 @@ def join(kv, etcd, node_ids, hosts, *flags):
     return managers
 
 
-@pytest.mark.parametrize("fault", ["kill", "pause"])
+@pytest.mark.parametrize("fault", ["kill", pytest.param("pause", marks=pytest.mark.long)])
 def test_lookups_survive_the_loss_of_the_host_that_they_use(kv, fault):
     kv.control_clock()
     a, b, owner, reader = join(
@@ -92,6 +92,7 @@ def test_a_lost_host_is_replaced_and_a_change_can_be_cancelled(kv):
     lookups.expect_hits(3)
 
 
+@pytest.mark.long
 def test_a_host_without_room_does_not_take_over(kv):
     etcd = kv.etcd()
     a = kv.member(etcd, "a", "a", LONG_LEASE)

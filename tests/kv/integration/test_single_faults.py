@@ -176,7 +176,10 @@ def under_fault(kv, kind, name, lease_s=30):
     wait_idle(*cluster.managers)
 
 
-@pytest.mark.parametrize(("kind", "name", "lease_s"), [("stop", "b", 600), ("kill", "leader", 30)])
+@pytest.mark.parametrize(
+    ("kind", "name", "lease_s"),
+    [("stop", "b", 600), pytest.param("kill", "leader", 30, marks=pytest.mark.long)],
+)
 def test_a_single_fault(kv, kind, name, lease_s):
     """The hits return while the stopped manager is still a member."""
     with under_fault(kv, kind, name, lease_s) as load:

@@ -199,6 +199,7 @@ def test_a_fetch_that_is_given_up_does_not_fail_the_one_behind_it(kv):
     assert b.metric("orbitkv_remote_fetch_total", status="error") == 0
 
 
+@pytest.mark.long
 @needs_root
 def test_holders_share_a_prefix_by_their_speed(kv):
     reader, *holders = Lan(kv, "rabc", "--pool-size=128mb", PATIENT).managers

@@ -197,9 +197,8 @@ def test_kill_9_in_mid_write_loses_only_unwritten_blocks(kv, disk):
         assert tiers(manager)["ssd"] >= 8 * len(written)
 
 
-@pytest.mark.parametrize(
-    "member", [pytest.param(False, marks=pytest.mark.long), True], ids=["standalone", "member"]
-)
+@pytest.mark.long
+@pytest.mark.parametrize("member", [False, True], ids=["standalone", "member"])
 def test_it_serves_100000_blocks_after_kill_9(kv, disk, member):
     """A member serves its own engines before its old lease has expired."""
     flags = ssd(disk, capacity="1gb")

@@ -101,7 +101,10 @@ def test_a_prefix_crosses_the_network(hosts):
     assert sorted(listeners) == ["", "200000A", "200000A"]
 
 
-@pytest.mark.parametrize("fault", ["source killed", "requester killed", "link down"])
+@pytest.mark.parametrize(
+    "fault",
+    ["source killed", pytest.param("requester killed", marks=pytest.mark.long), "link down"],
+)
 def test_a_fault_in_mid_transfer_is_a_miss_and_leaves_nothing_pinned(hosts, fault):
     a, b = hosts
     keys, data, out = hashes(24), payload(24 * MIB), bytearray(24 * MIB)

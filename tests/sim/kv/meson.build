@@ -9,11 +9,9 @@ foreach first : ['1', '9', '17', '25']
   test('KV simulator, seeds from ' + first, sim_kv, args: ['--first', first, '--seeds', '8'],
     suite: [first in ['1', '9'] ? 'sim' : 'long', 'kv'], timeout: 600)
 endforeach
-# Both have only two managers in the scenario of faults. 45 has one-sided reads, and 70 has SSDs.
-foreach seed : ['45', '70']
-  test('KV simulator, seed ' + seed, sim_kv, args: ['--first', seed, '--seeds', '1'],
-    suite: ['sim_asan', 'kv'], timeout: 600, priority: 1)
-endforeach
+# It has one-sided reads, which the process tests under ASan lack, and only two managers in the scenario of faults.
+test('KV simulator, seed 45', sim_kv, args: ['--first', '45', '--seeds', '1'],
+  suite: ['sim_asan', 'kv'], timeout: 600, priority: 1)
 test('KV capacity simulation', sim_kv, args: ['--capacity', '24', '4', '2', '1024'], suite: ['unit', 'kv'], timeout: 120)
 kv_planted_sources = []
 foreach name : ['core/kv/lease/admission', 'core/kv/lease/lease', 'core/kv/lease/notices', 'core/kv/lease/retention', 'core/kv/block/tree', 'core/kv/ticket/pulse', 'kv/transfer/peers',

@@ -11,6 +11,6 @@ foreach name : ['aged', 'backlog', 'evict', 'expiry_time', 'full', 'heal', 'hot'
   # Gigabytes through the store. They begin first, or they would end alone.
   heavy = name in ['evict', 'reclaim']
   test('store_' + name, exe, suite: ['unit', 'store'] + (name in one_thread ? ['one_thread'] : []) +
-    (heavy or name in ['expiry_time', 'full', 'limits', 'outdated'] ? ['slow'] : []) + (name == 'tier' ? ['kernel'] : []),
+    (heavy or name in ['aged', 'backlog', 'expiry_time', 'full', 'limits', 'outdated'] ? ['slow'] : []) + (name == 'tier' ? ['kernel'] : []),
     priority: heavy ? 1 : 0, timeout: name == 'limits' ? 600 : 240)
 endforeach
