@@ -28,7 +28,7 @@ def small_volume(tmp_path):
         yield path
 
 
-@pytest.mark.parametrize("cap, policy, sizes", [("0", "lru", [20 * KIB]), ("0", "lru", [2 * MIB])] + [
+@pytest.mark.parametrize("cap, policy, sizes", [pytest.param("0", "lru", [20 * KIB], marks=pytest.mark.long), ("0", "lru", [2 * MIB])] + [
     pytest.param(cap, policy, [20 * KIB, 200 * KIB, 2 * MIB], marks=[pytest.mark.long] * (policy != "lru" and cap != "24MiB"))
     for cap in ("12MiB", "24MiB", "48MiB") for policy in ("lru", "fifo", "s3fifo")])
 def test_E9_full_volume(new_node, small_volume, cap, policy, sizes):

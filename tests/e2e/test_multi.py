@@ -325,7 +325,7 @@ def test_an_empty_prefix_needs_all(new_node):
         assert c.list_all() == []  # and after a crash
 
 
-@pytest.mark.parametrize("sync", ["none", "always"])
+@pytest.mark.parametrize("sync", [pytest.param("none", marks=pytest.mark.long), "always"])
 def test_tenants_are_apart(new_node, sync):
     """1000 prefixes of 100 keys: each is listed rightly, one is deleted, the others are untouched."""
     n = new_node("-sync", sync) if sync == "none" else new_node("-sync", sync, "-workers", "2")

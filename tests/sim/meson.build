@@ -17,7 +17,10 @@ foreach first : ['1', '46']
     suite: first == '1' ? 'sim' : 'long', timeout: 300)
 endforeach
 test('store simulator, a doubt ends with its segments', sim_store, args: ['--only', 'both', '--seed', '4340'], suite: 'sim')
-test('store aging, seeds from 1', sim_store, args: ['--only', 'aging', '--seeds', '8'], suite: 'sim', timeout: 300)
+foreach first : ['1', '5']
+  test('store aging, seeds from ' + first, sim_store, args: ['--only', 'aging', '--first', first, '--seeds', '4'],
+    suite: first == '1' ? 'sim' : 'long', timeout: 300)
+endforeach
 foreach load : ['overwrites-in-a-full-store', 'short-lived-keys', 'idle-after-deletes', 'overwrites-with-room', 'short-ttls',
     'power-losses', 'deletes-after-a-failed-sync', 'segment-ids-wrap']
   test('store aging, ' + load, sim_store, args: ['--load', load], suite: 'sim', timeout: 300)

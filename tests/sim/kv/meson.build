@@ -7,7 +7,7 @@ kv_sim = {'include_directories': inc, 'dependencies': [kv_manager_dep, m_dep],
 sim_kv = executable('sim_kv', kv_sim_sources, kwargs: kv_sim)
 foreach first : ['1', '9', '17', '25']
   test('KV simulator, seeds from ' + first, sim_kv, args: ['--first', first, '--seeds', '8'],
-    suite: [first in ['1', '9'] ? 'sim' : 'long', 'kv'], timeout: 600)
+    suite: [first == '1' ? 'sim' : 'long', 'kv'], timeout: 600)
 endforeach
 # It has one-sided reads, which the process tests under ASan lack, and only two managers in the scenario of faults.
 test('KV simulator, seed 45', sim_kv, args: ['--first', '45', '--seeds', '1'],
