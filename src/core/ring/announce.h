@@ -8,8 +8,9 @@
 #include "core/swim/swim.h"
 
 /* Call after everything that may have changed the ring. An entry goes out whole when anything but
- * its heartbeat changed, or when some member would not understand a heartbeat alone; 60 bytes
- * instead of 2,600 otherwise. Messages that find no room reach others by push/pull.
+ * its heartbeat changed, when it is a tombstone, or when some member would not understand a
+ * heartbeat alone; 60 bytes instead of 2,600 otherwise. Messages that find no room reach others by
+ * push/pull.
  *
  * Whoever hears heartbeats of an entry that it does not have asks its owner for everything, after a
  * moment in which the entry itself may come. `self`: our id. */

@@ -1,4 +1,5 @@
 /* The ring's merge: the cases of the gossip specification (6.5), its pitfalls, and its bounds. */
+#include "core/ring/ring_int.h"
 #include "ring_util.h"
 
 static const struct entry x_active = {"x", OC_RING_ACTIVE, 100, {1, 5, 9}, 3, NULL};
@@ -21,6 +22,22 @@ static void test_left_wins_a_tie(void **state) {
     assert_int_equal(merge1(&r, (struct entry){"x", OC_RING_ACTIVE, 101, {1, 5, 9}, 3, NULL}, 101),
                      1);
     assert_node(&r, "x", OC_RING_ACTIVE, 101, TOKENS(1, 5, 9));
+    oc_ring_done(&r);
+}
+
+/* Nobody takes a heartbeat for a tombstone, so a node that still lives would not hear of it. */
+static void test_a_newer_tombstone_is_announced_whole(void **state) {
+    struct oc_ring r;
+
+    (void)state;
+    ring_new(&r);
+    for (int64_t ts = 100; ts <= 120; ts += 20) {
+        assert_int_equal(merge1(&r, (struct entry){"x", OC_RING_LEFT, ts, {0}, 0, NULL}, 100), 1);
+        struct oc_ring_node *n = ring_next_change(&r);
+
+        assert_false(n->told);
+        n->told = true; /* as oc_ring_announce does */
+    }
     oc_ring_done(&r);
 }
 
@@ -523,6 +540,7 @@ static void test_heartbeat_after_a_conflict(void **state) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_left_wins_a_tie),
+        cmocka_unit_test(test_a_newer_tombstone_is_announced_whole),
         cmocka_unit_test(test_heartbeat_without_its_entry),
         cmocka_unit_test(test_heartbeat_after_a_conflict),
         cmocka_unit_test(test_rings_share_token_lists),
