@@ -73,7 +73,8 @@ def drop_stubs():
 
 def wait_for(condition, timeout_s=60.0, what="condition"):
     """Polls until `condition` returns something true, and returns that. A look that is dear (a walk of the data directory)
-    is taken less often: waiting takes a tenth of a CPU, or four looks a second. A long wait looks less often too."""
+    is taken less often: waiting takes a tenth of a CPU, or four looks a second.
+    The polling interval also grows with the elapsed time, to 0.1 s."""
     began = time.monotonic()
     deadline = began + timeout_s
     while True:
@@ -83,8 +84,8 @@ def wait_for(condition, timeout_s=60.0, what="condition"):
             return value
         if time.monotonic() > deadline:
             raise AssertionError(f"timed out after {timeout_s} s waiting for {what}")
-        least_s = min(0.01 + (time.monotonic() - began) / 10, 0.1)
-        time.sleep(min(max(9 * (time.thread_time() - cpu_s), least_s), 0.25))
+        interval_s = min(0.01 + (time.monotonic() - began) / 10, 0.1)
+        time.sleep(min(max(9 * (time.thread_time() - cpu_s), interval_s), 0.25))
 
 
 def http_get(url, timeout_s=30.0, method="GET", token=None):

@@ -164,10 +164,10 @@ class Model:
         with self.lock:
             other_puts = [put for put in self.keys[key] if put is not op and put.size is not None]
             candidates = [op] + [put for put in other_puts if put.size == op.size and put.value(key) == op.value(key)]
-            unacknowledged = [candidate for candidate in candidates if candidate.ended is None]
-            for candidate in unacknowledged:
-                candidate.ended = self.tick()
-                candidate.ended_s = time.time()
+            for write in candidates:
+                if write.ended is None:
+                    write.ended = self.tick()
+                    write.ended_s = time.time()
             if self.evicts and op.size is None:
                 # Evicted by this process, or by the one before it: its record may still be there.
                 known = [o for o, _ in self.evicted_from[key]]

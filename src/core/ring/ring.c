@@ -321,7 +321,7 @@ static bool take(struct oc_ring *r, struct oc_ring_node *n, const struct oc_dski
     }
     content =
         content || tokens_differ || n->state != in->state || n->registered_s != in->registered_s;
-    /* No heartbeat can stand for a tombstone. */
+    /* Receivers ignore the heartbeat of a tombstone, so it is always announced in full. */
     if (content || tokens_differ || n->content == 0 || in->state == OC_RING_LEFT) {
         n->content = content_of(in, unknown, tokens, count);
         n->told = false;

@@ -265,8 +265,8 @@ def pair(kv):
         assert sum(serve(blocks, prompt) for prompt in prompts) == 0
         manager.sync()
 
-    # The managers compare times only as exactly as the delay of their calls allows. So no block is
-    # evicted within 2 s of a miss of it.
+    # RPC latency limits how precisely managers can order misses and evictions, so they are 2 s
+    # apart here.
     miss(a, range(64))
     time.sleep(2)
     miss(a, range(64, 128))

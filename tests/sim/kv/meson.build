@@ -9,7 +9,7 @@ foreach first : ['1', '9', '17', '25']
   test('KV simulator, seeds from ' + first, sim_kv, args: ['--first', first, '--seeds', '8'],
     suite: [first == '1' ? 'sim' : 'long', 'kv'], timeout: 600)
 endforeach
-# It has one-sided reads, which the process tests under ASan lack, and only two managers in the scenario of faults.
+# This seed has one-sided reads, and is quick because its fault scenario has only two managers.
 test('KV simulator, seed 45', sim_kv, args: ['--first', '45', '--seeds', '1'],
   suite: ['sim_asan', 'kv'], timeout: 600, priority: 1)
 test('KV capacity simulation', sim_kv, args: ['--capacity', '24', '4', '2', '1024'], suite: ['unit', 'kv'], timeout: 120)

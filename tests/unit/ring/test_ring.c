@@ -25,7 +25,7 @@ static void test_left_wins_a_tie(void **state) {
     oc_ring_done(&r);
 }
 
-/* Nobody takes a heartbeat for a tombstone, so a node that still lives would not hear of it. */
+/* Receivers ignore the heartbeat of a tombstone, so a running node would not learn of it. */
 static void test_a_newer_tombstone_is_announced_whole(void **state) {
     struct oc_ring r;
 
