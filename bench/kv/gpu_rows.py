@@ -11,12 +11,15 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
 
+import kvssd
 import workloads
-from gpu_servers import REHEARSAL, new_tokens, scaled, whole_blocks
+from call_times import timeline_of
+from gpu_servers import BLOCK_TOKENS, REHEARSAL, new_tokens, scaled, whole_blocks
 from kvharness import wait_for
 from rounds import Figures
 
 NO_CACHE = "none"
+WRONG = "hits unlike the engine's own"  # The run fails unless this figure is 0.
 DECODERS = 32
 # The tokens of vLLM's own cache. The large one holds the longest hit beside the decoding requests.
 LARGE_CACHE, SMALL_CACHE = 114688, 32768
@@ -94,6 +97,39 @@ def _title(cached: int, new: int, is_busy: bool) -> str:
     return f"TTFT ms, {cached:,} + {new:,}, {PLACES[is_busy]}"
 
 
+def _overlapped_passes(server: Any) -> float:
+    series = "vllm:orbitkv_operation_seconds_count{"
+    lines = server.get("/metrics")[1].splitlines()
+    return sum(float(n.split()[-1]) for n in lines if n.startswith(series) and '"overlap"' in n)
+
+
+def logprobs() -> Row:
+    """A hit with few new tokens waits for most of its copy, and one with many overlaps it."""
+    cases = [(256, 20), (2048, 20), (8192, 512), (32768, 20), (32768, 2000)]
+
+    def play(server: Any, number: int) -> Figures:
+        if number > 0 or not server.manager:
+            return {}
+        figures: Figures = {"hits": len(cases), WRONG: 0}
+        overlapped = _overlapped_passes(server)
+        verified = server.manager.metric("orbitkv_load_verified_bytes_total")
+        loaded = server.manager.metric("orbitkv_load_bytes_total")
+        for cached, new in cases:
+            prompt, own = server.saved_prompt(cached, scaled(new))
+            restored = server.ask_logprobs(prompt)
+            if (restored.cached, restored.logprobs) != (own.cached, own.logprobs):
+                print(f"{server.name}, {cached} + {new}:\n{own}\n{restored}")
+                figures[WRONG] += 1
+        verified = server.manager.metric("orbitkv_load_verified_bytes_total") - verified
+        loaded = server.manager.metric("orbitkv_load_bytes_total") - loaded
+        return figures | {
+            "overlapped passes": _overlapped_passes(server) - overlapped,
+            "% of bytes verified by the manager": 100 * verified / loaded,
+        }
+
+    return Row([], play)
+
+
 def hits() -> Row:
     """The short ones have more samples in a round, because their place in a step matters."""
     samples = {256: 4, 8192: 1, 32768: 1}
@@ -119,9 +155,14 @@ def hits() -> Row:
     return Row(list(itertools.chain(*prefixes.values())), play)
 
 
+@functools.cache
+def _long_prefix() -> list[int]:
+    return _prefix(100000)
+
+
 def long_hits() -> Row:
     """Without a cache each takes many seconds, so that has only the shortest case, once."""
-    prefix, cases = _prefix(100000), [*itertools.product((64, 512), PLACES), (1500, True)]
+    prefix, cases = _long_prefix(), [(64, False), (512, False), (512, True), (1500, True)]
     prompt = functools.cache(lambda _number, new, _is_busy: _hit(prefix, new))
 
     def play(server: Any, number: int) -> Figures:
@@ -135,6 +176,38 @@ def long_hits() -> Row:
         return figures
 
     return Row([prefix], play)
+
+
+def floor() -> Row:
+    """Hits in vLLM's own cache, which no cache in host memory can beat."""
+
+    def play(server: Any, number: int) -> Figures:
+        figures: Figures = {"hits that fell short": 0}
+        for is_busy in PLACES:
+            with _beside_decoders(server, is_busy):
+                server.ask([*_long_prefix(), 3])
+                for cached in 8192, 32768, 100000:
+                    hit = _hit(_long_prefix()[: whole_blocks(cached)], 512)
+                    title = f"floor ms, {cached:,} + 512, {PLACES[is_busy]}"
+                    figures[title] = _mean_ttft_ms(server, [hit], figures)
+        return figures
+
+    return Row([_long_prefix()], lambda server, number: {} if number else play(server, number))
+
+
+def timeline() -> Row:
+    """Writes when the engine's main calls ran during single hits, beside the engine's log."""
+
+    def play(server: Any, number: int) -> Figures:
+        figures: Figures = {"hits that fell short": 0}
+        for cached in () if number else (8192, 32768, 100000):
+            hit, title = _hit(_long_prefix()[: whole_blocks(cached)], 512), f"{cached}+512"
+            with _beside_decoders(server), timeline_of(server, title) as replies:
+                replies.append(server.ask(hit.prompt))
+            figures[_title(cached, 512, True)] = 1000 * replies[0].first_token_s
+        return figures
+
+    return Row([_long_prefix()], play)
 
 
 def bursts() -> Row:
@@ -215,8 +288,25 @@ def conversations() -> Row:
     return Row(earlier, play)
 
 
+def move(first: Any, second: Any) -> Figures:
+    """A conversation begins on one engine, and goes on at another, whose manager is a peer."""
+    figures: Figures = {"hits that fell short": 0}
+    for cached in 2048, 8192, 15360:
+        prefix = _prefix(cached)
+        title = f"TTFT ms, {cached:,} + 512"
+        figures[f"{title}, prefill"] = _mean_ttft_ms(first, [_hit([], cached + 512)], figures)
+        first.ask([*prefix, 3])
+        first.empty_own_cache()
+        first.manager.sync()
+        before = kvssd.tiers(second.manager)["remote"]
+        figures[f"{title}, from the peer"] = _mean_ttft_ms(second, [_hit(prefix, 512)], figures)
+        blocks = kvssd.tiers(second.manager)["remote"] - before
+        figures[f"% of {cached:,} read from the peer"] = 100 * blocks * BLOCK_TOKENS / len(prefix)
+    return figures
+
+
 # By the size of vLLM's cache. The misses come when the host's caches are full.
 ROWS: dict[int, list[Callable[[], Row]]] = {
-    LARGE_CACHE: [hits, long_hits, token_times, bursts, misses],
-    SMALL_CACHE: [conversations],
+    LARGE_CACHE: [logprobs, hits, long_hits, floor, timeline, token_times, bursts],
+    SMALL_CACHE: [conversations, misses],
 }

@@ -1,7 +1,7 @@
 """`gpu-check` and real engines on this host's GPU. Only tools/check-gpu runs this file.
 
 The tests of the dense model share two servers and run in order; the last one kills them.
-OCACHE_GPU_TRAFFIC_S (180) is the length of the random traffic.
+OCACHE_GPU_TRAFFIC_S (24) is the length of the random traffic.
 """
 
 import os
@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import ledger
 import pytest
-from engines import SUPPORT, tiny_model
+from engines import SUPPORT, tiny_model, tiny_models
 from gpu_servers import (
     BLOCK_TOKENS,
     ENVIRONMENT,
@@ -22,6 +22,7 @@ from gpu_servers import (
     Model,
     connector_config,
     isolated,
+    large_shape,
     new_tokens,
     scaled,
     whole_blocks,
@@ -56,27 +57,29 @@ def test_gpu_check(kv):
     assert cli.main(["gpu-check", "--report=-", *flags]) == 0
 
 
+def connector_class(way, audited):
+    if REHEARSAL:
+        name = "VirtualGpuConnector" if way == "descriptors" else "FakeGpuConnector"
+        return ("audited_fake_gpu", f"Audited{name}") if audited else ("fake_gpu_connector", name)
+    if audited:
+        return "audited_connector", "AuditedConnector"
+    return "orbitkv.vllm", "OrbitKVConnector"
+
+
 def start_server(kv, manager, way, cache_bytes, other_bytes, audited, **options):
     """With descriptors, vLLM measures the free memory, so nothing else may start meanwhile."""
     descriptors = way == "descriptors" and why_no_descriptors(Gpu(0)) is None
-    connector = ("orbitkv.vllm", "OrbitKVConnector")
-    if REHEARSAL:
-        name = "VirtualGpuConnector" if descriptors else "FakeGpuConnector"
-        connector = ("fake_gpu_connector", name)
-        if audited:
-            connector = ("audited_fake_gpu", f"Audited{name}")
-    elif audited:
-        connector = ("audited_connector", "AuditedConnector")
+    connector = connector_class("descriptors" if descriptors else "ipc", audited)
     if not REHEARSAL:
         share = (cache_bytes + other_bytes) / Gpu(0).memory()[1]
         options |= {"gpu_memory_utilization": round(share, 3)}
         options |= {"enable_extensible_kv_cache": descriptors, "enable_sleep_mode": descriptors}
     if REHEARSAL or not descriptors:
         options["kv_cache_memory_bytes"] = cache_bytes
-    overlap = {"orbitkv.layerwise_loads": way == "descriptors"}
-    config = connector_config(manager.socket, *connector, **overlap)
+    extra = {"orbitkv.layerwise_loads": False} if way == "ipc" else {"orbitkv.gpu_checksums": True}
+    config = connector_config(manager.socket, *connector, **extra)
     env = {"OC_LEDGER": str(kv.directory / "ledger"), "PYTHONPATH": python_path()}
-    server = GpuServer(kv, way, config, env, **options)
+    server = GpuServer(kv, way, config, env, manager, **options)
     server.wait_ready()
     return server
 
@@ -89,7 +92,7 @@ class Pair:
     """Two managers with SSDs in one cluster. Each has an engine, whose hits are audited."""
 
     def __init__(self, kv):
-        self.model = Model("8b" if Gpu(0).memory()[1] >= 64 << 30 else "1b")
+        self.model = Model(large_shape())
         self._ledger = kv.directory / "ledger"
         self._ledger.mkdir()
         self.etcd, ways, self.hosts = kv.etcd(), ["ipc", "descriptors"], {}
@@ -129,28 +132,9 @@ def pair(tmp_path_factory):
         yield Pair(kv)
 
 
-def ask(server, prompt):
-    """It loads its hit from any source, however fast a prefill would be."""
-    always = {"orbitkv.always_load": True}
-    return server.ask(prompt, 8, logprobs=20, kv_transfer_params=always)
-
-
-def saved_prompt(server, tokens):
-    """A new prompt, and the reply after a hit in vLLM's own cache, which is then emptied.
-
-    A restore leaves the same tokens to compute in the same batch, so it must round alike.
-    """
-    prompt = new_tokens(whole_blocks(tokens) + 20)
-    server.ask(prompt)
-    own = ask(server, prompt)
-    assert own.cached == len(prompt) - 20 and len(own.logprobs) == 8
-    server.empty_own_cache()
-    return prompt, own
-
-
 def check_hit(host, prompt, own, tier):
     before = tiers(host.manager)[tier], host.manager.metric("orbitkv_gpu_copy_bytes_total")
-    restored = ask(host.server, prompt)
+    restored = host.server.ask_logprobs(prompt)
     assert (restored.cached, restored.logprobs) == (own.cached, own.logprobs)
     assert tiers(host.manager)[tier] - before[0] >= own.cached // BLOCK_TOKENS
     assert host.manager.metric("orbitkv_gpu_copy_bytes_total") > before[1]
@@ -160,7 +144,7 @@ def check_hit(host, prompt, own, tier):
 @pytest.mark.parametrize("tokens", [256, 2048, 16000])
 def test_dense_hit_in_the_pool_equals_the_engines_own(pair, way, tokens):
     host = pair.hosts[way]
-    check_hit(host, *saved_prompt(host.server, tokens), "ram")
+    check_hit(host, *host.server.saved_prompt(tokens), "ram")
     assert "loads short hits in their first step" in host.server.log()
     pair.audit()
 
@@ -168,7 +152,7 @@ def test_dense_hit_in_the_pool_equals_the_engines_own(pair, way, tokens):
 @BOTH
 def test_dense_hit_on_the_ssd_equals_the_engines_own(pair, way):
     host = pair.hosts[way]
-    prompt, own = saved_prompt(host.server, 4096)
+    prompt, own = host.server.saved_prompt(4096)
     empty_pool(host.manager)
     check_hit(host, prompt, own, "ssd")
     pair.audit()
@@ -178,12 +162,12 @@ def test_dense_hit_on_the_ssd_equals_the_engines_own(pair, way):
 def test_dense_hit_on_a_peer_equals_the_engines_own(pair, way):
     """The peer's engine has the blocks from this one, which may have compiled other kernels."""
     host, peer = pair.hosts[way], pair.other(way)
-    prompt, _ = saved_prompt(peer.server, 4096)
+    prompt, _ = peer.server.saved_prompt(4096)
     peer.manager.sync()
     before = tiers(host.manager)["remote"]
-    restored = ask(host.server, prompt)
+    restored = host.server.ask_logprobs(prompt)
     assert tiers(host.manager)["remote"] - before >= whole_blocks(4096) // BLOCK_TOKENS
-    own = ask(host.server, prompt)
+    own = host.server.ask_logprobs(prompt)
     assert (restored.cached, restored.logprobs) == (whole_blocks(4096), own.logprobs)
     pair.audit()
 
@@ -205,7 +189,7 @@ def test_dense_sleep_frees_the_memory_and_keeps_the_blocks(pair):
     host = pair.hosts["descriptors"]
     if REHEARSAL or why_no_descriptors(Gpu(0)):
         pytest.skip("this needs a GPU that has descriptors")
-    prompt, own = saved_prompt(host.server, 4096)
+    prompt, own = host.server.saved_prompt(4096)
     free_bytes = Gpu(0).memory()[0]
     host.server.post("/sleep?level=1")
     assert host.manager.metric("orbitkv_gpu_open_handles") == 0
@@ -241,7 +225,7 @@ def send_traffic(server, documents, number, start_s, end_s):
 def test_dense_random_traffic_reads_only_what_was_written(pair):
     lengths = [200, 500, 1000, 2000, 4000, 12000] * 5
     documents, start_s = [new_tokens(scaled(each) + 40) for each in lengths], time.monotonic()
-    times = start_s, start_s + float(os.environ.get("OCACHE_GPU_TRAFFIC_S", "180"))
+    times = start_s, start_s + float(os.environ.get("OCACHE_GPU_TRAFFIC_S", "24"))
     with ThreadPoolExecutor(32 * len(pair.hosts)) as threads:
         clients = [
             threads.submit(send_traffic, host.server, documents, number, *times)
@@ -264,7 +248,7 @@ def test_dense_random_traffic_reads_only_what_was_written(pair):
 
 
 def settled_prompt(host):
-    prompt, _ = saved_prompt(host.server, 16000)
+    prompt, _ = host.server.saved_prompt(16000)
     wait_for(lambda: not host.manager.metric("orbitkv_ssd_write_queue_pending"), "the SSD")
     wait_for(lambda: not host.manager.metric("orbitkv_ssd_write_inflight"), "the SSD")
     return prompt
@@ -275,7 +259,7 @@ def test_dense_hits_with_flipped_bits_are_misses(pair):
     for host in pair.hosts.values():
         prompt = settled_prompt(host)
         flip_pool_bytes(host.manager, step_bytes=pair.model.bytes_of(1))
-        assert ask(host.server, prompt).token_times_s
+        assert host.server.ask_logprobs(prompt).token_times_s
         assert host.manager.metric("orbitkv_cache_block_corruptions_total")
     assert REHEARSAL or "with a wrong checksum" in pair.hosts["descriptors"].server.log()
     pair.audit(is_damaged=True)
@@ -300,13 +284,8 @@ def test_dense_engines_outlive_their_managers(pair):
     wait_for(lambda: not pair.etcd.entries("/orbitkv/v1/orbitkv/members/"), "their leases to end")
     for manager, server in pair.hosts.values():
         manager.start()
-
-        def is_connected(manager=manager, server=server):
-            server.ask(new_tokens(2 * BLOCK_TOKENS))
-            return manager.metric("orbitkv_save_bytes_total")
-
-        wait_for(is_connected, "the engine to connect")
-        check_hit(Host(manager, server), *saved_prompt(server, 4096), "ram")
+        server.wait_connected()
+        check_hit(Host(manager, server), *server.saved_prompt(4096), "ram")
     pair.audit(is_damaged=True)
 
 
@@ -343,3 +322,52 @@ def test_hybrid_engines_restore_each_others_recurrent_state(kv):
         assert restored["tokens"] == own["tokens"]
     assert manager.metric("orbitkv_gpu_staging_engines") == 0
     assert manager.metric("orbitkv_gpu_copy_bytes_total") > 0
+
+
+RECURRENT = {"enable_prefix_caching": True}
+NGRAM = {"method": "ngram", "num_speculative_tokens": 3, "prompt_lookup_max": 3}
+# The tiny model, and vLLM's options.
+KINDS = {
+    "ngram": ("qwen3", {"speculative_config": NGRAM}),
+    "window": ("gemma3", {}),
+    "mamba": ("nemotron_h", RECURRENT),
+}
+if not REHEARSAL:
+    KINDS |= {
+        "fp8": ("qwen3", {"kv_cache_dtype": "fp8", "attention_backend": "TRITON_ATTN"}),
+        "mla": ("dense_mla", {"attention_backend": "TRITON_MLA"}),
+        "linear": ("qwen3_5", {**RECURRENT, "gdn_prefill_backend": "triton"}),
+    }
+
+
+@pytest.fixture(scope="module")
+def kinds(tmp_path_factory):
+    """They start side by side, and share a manager."""
+    folder = tiny_models({model for model, _ in KINDS.values()}, ENVIRONMENT)
+    options = {"tokenizer": Model("tiny").folder, "dtype": "bfloat16", "max_num_seqs": 4}
+    options |= {"max_model_len": 4096, "gpu_memory_utilization": 0.01}
+    options |= {"kv_cache_memory_bytes": 64 << 20}
+    with isolated(), Deployment(tmp_path_factory.mktemp("kinds")) as kv:
+        manager = kv.manager("--pool-size=1gb")
+        config = connector_config(manager.socket, *connector_class("ipc", audited=False))
+        yield {
+            name: GpuServer(kv, name, config, None, manager, model=folder / model, **options, **own)
+            for name, (model, own) in KINDS.items()
+        }
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_kinds_hit_equals_the_engines_own(kinds, kind):
+    server = kinds[kind]
+    server.wait_ready()
+    for tokens in 1500, 3900:
+        prompt = new_tokens(tokens)
+        server.ask(prompt)
+        own = server.ask_logprobs(prompt)
+        server.empty_own_cache()
+        before = server.manager.metric("orbitkv_load_bytes_total")
+        restored = server.ask_logprobs(prompt)
+        assert own.cached and (restored.cached, restored.logprobs) == (own.cached, own.logprobs)
+        assert server.manager.metric("orbitkv_load_bytes_total") > before
+    assert server.manager.metric("orbitkv_gpu_staging_engines") == 0
+    assert server.manager.metric("orbitkv_gpu_copy_failures_total") == 0

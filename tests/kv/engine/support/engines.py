@@ -161,6 +161,16 @@ class Endpoint(Process):
             self.wait()
 
 
+def flags_of(options):
+    """The command line for options of vLLM's Python class."""
+    flags = []
+    for option, value in options.items():
+        flags.append(("--no-" if value is False else "--") + option.replace("_", "-"))
+        if not isinstance(value, bool):
+            flags.append(json.dumps(value) if isinstance(value, dict) else value)
+    return flags
+
+
 class Server(Endpoint):
     """`vllm serve`. The options are those of vLLM's Python class."""
 
@@ -178,10 +188,7 @@ class Server(Endpoint):
             options |= {"host": "127.0.0.1", "port": self.port, "served_model_name": "model"}
             options |= {"enable_prompt_tokens_details": True, "generation_config": "vllm"}
         command = [TOOL, "in", environment, "vllm", "serve", options.pop("model")]
-        for option, value in options.items():
-            command.append(("--no-" if value is False else "--") + option.replace("_", "-"))
-            if not isinstance(value, bool):
-                command.append(json.dumps(value) if isinstance(value, dict) else value)
+        command += flags_of(options)
         scratch = kv.enter_context(tempfile.TemporaryDirectory(prefix="engine"))
         env = {"TMPDIR": scratch, **NO_COMPILER, **(env or {})}
         super().__init__(kv.directory / f"{name}.log", command, env)

@@ -2,6 +2,7 @@
 
 OCACHE_GPU_REHEARSAL runs a tiny model on the CPU instead, with 1/32 of the tokens. With `1`, the
 connector has its cache in the fake driver's memory. ../offline/run sets `pretend`.
+OCACHE_GPU_FALLBACK (0) is the index into FALLBACKS.
 """
 
 import contextlib
@@ -19,9 +20,22 @@ from kvharness import ROOT, wait_for
 from privileges import has
 from shaped_model import SHAPES
 
+from orbitkv.cli._cuda import Gpu
+
 REHEARSAL = os.environ.get("OCACHE_GPU_REHEARSAL", "")
 ENVIRONMENT = "vllm" if REHEARSAL == "1" else "gpu"
 SCALE, BLOCK_TOKENS = (32, 32) if REHEARSAL else (1, 64)
+# What to try in turn if vLLM does not start, as on an older torch than it asks for.
+FALLBACKS = [
+    {},
+    {"compilation_config": {"mode": 0, "cudagraph_mode": "FULL_DECODE_ONLY"}},
+    {
+        "enforce_eager": True,
+        "attention_backend": "TRITON_ATTN",
+        "compilation_config": {"custom_ops": ["none"]},
+    },
+]
+FALLBACK = FALLBACKS[int(os.environ.get("OCACHE_GPU_FALLBACK", "0"))]
 
 
 def isolated():
@@ -39,6 +53,10 @@ def whole_blocks(tokens):
 
 def new_tokens(count, rng=random):
     return rng.choices(range(3, 1000), k=count)
+
+
+def large_shape():
+    return "8b" if Gpu(0).memory()[1] >= 64 << 30 else "1b"
 
 
 class Model:
@@ -135,13 +153,40 @@ class GpuServer(Server):
         else:
             env["TORCHDYNAMO_DISABLE"] = "0"
             defaults["enforce_eager"] = False
-        super().__init__(kv, name, connector, ENVIRONMENT, env, **{**defaults, **options})
+        super().__init__(kv, name, connector, ENVIRONMENT, env, **(defaults | FALLBACK | options))
 
     def start(self, prompt, outputs, **fields):
         return Call(self.port, prompt, outputs, **fields)
 
     def ask(self, prompt, outputs=1, **fields):
         return self.start(prompt, outputs, **fields).read()
+
+    def ask_logprobs(self, prompt):
+        """It loads its hit from any source, however fast a prefill would be, and saves nothing."""
+        params = {"orbitkv.always_load": True, "max_offload_tokens": 0}
+        return self.ask(prompt, 8, logprobs=20, kv_transfer_params=params)
+
+    def saved_prompt(self, cached, new=20):
+        """A new prompt, and the reply after a hit in vLLM's own cache, which is then emptied.
+
+        A restore leaves the same tokens to compute in the same batch, so it must round alike.
+        """
+        prefix = new_tokens(whole_blocks(cached))
+        self.ask([*prefix, 3])
+        prompt = prefix + new_tokens(new)
+        own = self.ask_logprobs(prompt)
+        assert own.cached == len(prefix) and len(own.logprobs) == 8
+        self.empty_own_cache()
+        return prompt, own
+
+    def wait_connected(self):
+        """For a manager that has started later than the engine."""
+
+        def has_saved():
+            self.ask(new_tokens(2 * BLOCK_TOKENS))
+            return self.manager.metric("orbitkv_save_bytes_total")
+
+        wait_for(has_saved, f"{self.name} to connect")
 
     def run_steps(self):
         """Some transfers begin or end only in a later step. The prompt fills no block."""

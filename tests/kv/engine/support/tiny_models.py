@@ -147,6 +147,9 @@ KINDS = {
         },
     ),
 }
+# DeepSeek's heads, for which a GPU's kernels are built, without experts.
+FULL_HEADS = {"qk_nope_head_dim": 128, "v_head_dim": 128, "first_k_dense_replace": 4}
+KINDS["dense_mla"] = "DeepseekV3Config", KINDS["deepseek_v3"][1] | FULL_HEADS
 KINDS["qwen3_5_mtp"] = "Qwen3_5TextConfig", {**KINDS["qwen3_5"][1], "mtp_num_hidden_layers": 1}
 
 
