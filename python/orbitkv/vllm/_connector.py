@@ -60,6 +60,7 @@ from ._start.portability import (
     stored_parts,
 )
 from ._start.weight_sources import hold_folders
+from ._worker.checks import compile_kernel
 from ._worker.side import Worker, connect
 
 if TYPE_CHECKING:
@@ -214,6 +215,8 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
             check_supported(vllm_config, kv_cache_config)
             check_shared_layers(kv_cache_config, self._options.share)
             recompute_failed_loads(self._transfer_config)
+            if self._options.gpu_checksums and not self._is_scheduler:
+                compile_kernel()
 
     def _off_on_failure(self) -> contextlib.AbstractContextManager[None]:
         return _tolerating_the_release(self._transfer_config, self._turn_off)

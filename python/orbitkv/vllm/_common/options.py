@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from vllm.config import KVTransferConfig
 
 LAYERWISE_LOADS = "orbitkv.layerwise_loads"
+_GPU_CHECKSUMS = "orbitkv.gpu_checksums"
 FORCE_CUDA_IPC = "orbitkv.force_cuda_ipc"
 CHOSE_DESCRIPTORS = "orbitkv.chose_descriptors"  # not an option: gpu_access.py writes it
 _REPORT_PREFILL_HITS = "orbitkv.report_prefill_hits"
@@ -33,7 +34,8 @@ class ConnectorOptions(CommonOptions):
     def __init__(self, config: KVTransferConfig) -> None:
         engine = f"vllm-{config.engine_id:.64}"
         switches = {
-            LAYERWISE_LOADS: False,
+            LAYERWISE_LOADS: True,
+            _GPU_CHECKSUMS: False,
             FORCE_CUDA_IPC: False,
             DROP_ON_RESET: False,
             _SHARE_MULTIMODAL: False,
@@ -52,6 +54,7 @@ class ConnectorOptions(CommonOptions):
         self.is_consumer: bool = config.is_kv_consumer
         self.is_producer: bool = config.is_kv_producer
         self.layerwise_loads: bool = self._switches[LAYERWISE_LOADS]
+        self.gpu_checksums: bool = self._switches[_GPU_CHECKSUMS]
         self.drop_on_reset: bool = self._switches[DROP_ON_RESET]
         self.drops_when_asked = given.get(DROP_ON_RESET) is None
         self.share_multimodal: bool = self._switches[_SHARE_MULTIMODAL]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import logging
 from collections.abc import Callable, Sequence
@@ -37,6 +38,16 @@ class Check(NamedTuple):
     repeat: Repeat
 
 
+def compile_kernel() -> None:
+    """For the current GPU. vLLM can register its cache after its JIT monitor has started."""
+    import torch
+
+    with contextlib.suppress(Exception):  # Checks.open() reports the same error.
+        from .crc import SlotCrcs
+
+        SlotCrcs([[(0, 0, 0)]], torch.device("cuda", torch.cuda.current_device()))
+
+
 class Checks:
     def __init__(self) -> None:
         self._crcs: SlotCrcs | None = None
@@ -44,7 +55,7 @@ class Checks:
         self._log = RateLimitedLog()
 
     def open(self, slots: Sequence[Sequence[Piece]], device: torch.device) -> None:
-        """Compiles the kernel. If that is not possible, the manager verifies every load."""
+        """If the kernel cannot run, the manager verifies every load."""
         if self._crcs or not self._is_trusted:
             return
         try:

@@ -135,7 +135,7 @@ class Worker:
         self._failed_block_ids: set[int] = set()
         self._log = RateLimitedLog()
         self._staging_reason: str | None = None
-        self._verifies_loads = options.layerwise_loads
+        self._verifies_loads = options.gpu_checksums
         self.reregister()
 
     def unregister(self) -> None:
