@@ -182,7 +182,7 @@ class Engine:
             SimpleNamespace(
                 finished_recving=list(plan.loads),
                 invalid_block_ids=set(),
-                kv_connector_worker_meta=SimpleNamespace(numbers=list(plan.saves)),
+                kv_connector_worker_meta=SimpleNamespace(saves=list(plan.saves)),
             )
         )
         if missing_blocks:

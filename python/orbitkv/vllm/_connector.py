@@ -27,7 +27,7 @@ from .._portable.format import ENGINES, EXACT, SHARE
 from ._basic import off
 from ._common.adapters import LoadedAdapters
 from ._common.client_inputs import clean_request, is_transfer_of_another_connector
-from ._common.messages import EndedSaves, Geometry, Plan, Rank, RankId
+from ._common.messages import Geometry, Plan, Rank, RankId, Report
 from ._common.metrics import Prometheus, Recorder, Stats
 from ._common.options import refuse
 from ._common.rules import Rules
@@ -563,7 +563,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         """The loads have started. vLLM may call this only after the forward pass."""
 
     def wait_for_layer_load(self, layer_name: str) -> None:
-        self._worker.wait_for_layer(layer_name)
+        self._worker.loads.wait_for_layer(layer_name)
 
     def save_kv_layer(
         self, layer_name: str, kv_layer: torch.Tensor, attn_metadata: AttentionMetadata, **kw: Any
@@ -571,7 +571,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         self._worker.save_layer(self._plan, layer_name)
 
     def wait_for_save(self) -> None:
-        self._worker.end_pass()
+        self._worker.loads.end_pass()
         self._worker.start_saves(self._plan, self._step_watch.has_failed())
 
     def get_transfer_results(self, finished_req_ids: set[str]) -> KVConnectorTransferResults:
@@ -579,7 +579,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         return KVConnectorTransferResults(finished_recving=ended, failed_recving=failed)
 
     def get_block_ids_with_load_errors(self) -> set[int]:
-        return self._worker.take_failed_block_ids()
+        return self._worker.loads.take_invalid_block_ids()
 
-    def build_connector_worker_meta(self) -> EndedSaves | None:
-        return self._worker.take_ended_saves()
+    def build_connector_worker_meta(self) -> Report | None:
+        return self._worker.take_report()

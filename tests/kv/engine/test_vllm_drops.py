@@ -6,12 +6,14 @@ from forked import applying
 SMALL = {"max_model_len": 320, "num_gpu_blocks_override": 21, "max_num_batched_tokens": 32}
 MODES = {
     "full": SMALL,
-    "overlap": {**SMALL, "extra": {"orbitkv.layerwise_loads": True}},
+    "no_overlap": {**SMALL, "extra": {"orbitkv.layerwise_loads": False}},
     "basic": {**SMALL, "before_start": "later_release:knowing_only_0_35"},
 }
 
 
-@pytest.mark.parametrize("mode", [pytest.param("full", marks=pytest.mark.ci), "overlap", "basic"])
+@pytest.mark.parametrize(
+    "mode", [pytest.param("full", marks=pytest.mark.ci), "no_overlap", "basic"]
+)
 def test_a_running_request_saves_nothing_and_the_next_one_saves(in_turn, mode):
     engine = applying("drop_cases:request_during_a_drop")
     assert in_turn("dense", engine, **MODES[mode]) == [[[0, 256]]]

@@ -8,7 +8,6 @@ OPTIONS = {
     "block_size": 32,
     "disable_log_stats": False,
     "before_start": "layer_loads:divide_layers",
-    "extra": {"orbitkv.layerwise_loads": True},
 }
 
 
@@ -91,12 +90,6 @@ def test_a_request_that_vllm_admits_beside_a_failed_layer_leaves_no_wrong_block(
 
 def test_the_blocks_of_an_aborted_request_outlast_its_copy(case):
     assert case("abort_while_waiting") == {"held": [4, 0], "wrong": 0}
-
-
-def test_a_request_runs_when_the_rest_of_its_load_fits_under_its_pass(case):
-    """A pass of 40 ms hides 35 ms of the copy, and 6 ms go by before it begins."""
-    stages = {"no prefill": 8, "prefill": 4, "long prefill": 1, "slow link": 6, "stalled": 8}
-    assert case("stages_before_the_step") == stages
 
 
 def test_a_stalled_load_does_not_delay_the_batch(case):

@@ -85,14 +85,15 @@ module("orbitkv.vllm", __path__=[str(ROOT / "python/orbitkv/vllm")])
 
 module("orbitkv.vllm._start.identity", cache_identity=lambda config: {})
 
-from orbitkv.vllm._common.messages import Geometry, Overlap, Plan, Transfer  # noqa: E402
+from orbitkv.vllm._common.messages import Geometry, Plan, Transfer  # noqa: E402
+from orbitkv.vllm._common.overlap import Costs, Start  # noqa: E402
 from orbitkv.vllm._start.config import Options  # noqa: E402
-from orbitkv.vllm._worker import pass_loads  # noqa: E402
+from orbitkv.vllm._worker import loads  # noqa: E402
 from orbitkv.vllm._worker import side as _worker  # noqa: E402
 from orbitkv.vllm._worker.side import Worker, connect  # noqa: E402
 
 _worker._MIN_SAVE_BYTES = EXTRA.pop("min_save_bytes", 0)  # These pages are tiny.
-pass_loads._MIN_STAGE_BYTES = 1
+loads._MIN_STAGE_BYTES = 1
 
 
 def page(key, layer):
@@ -180,7 +181,7 @@ class Rank:
         ended = []
 
         def all_ended():
-            ended.extend(getattr(self.worker.take_ended_saves(), "numbers", ()))
+            ended.extend(getattr(self.worker.take_report(), "saves", ()))
             return sorted(ended) == list(self.plan.saves)
 
         wait_for(all_ended, "the saves to end")
@@ -199,7 +200,7 @@ class Rank:
                 data.startswith(page(key, i), (i * BLOCKS + block) * PAGE) for i in range(LAYERS)
             )
         ]
-        return sorted(self.worker.take_failed_block_ids()), right
+        return sorted(self.worker.loads.take_invalid_block_ids()), right
 
     def hold_gpu(self, is_held):
         """Meanwhile the fake driver runs nothing that this process has queued."""
@@ -215,8 +216,11 @@ class Rank:
         self.worker.start_loads(plan)
 
     def has_load_ended(self, timeout_s):
-        concurrent.futures.wait([done for done, _ in self.worker._loads.values()], timeout_s)
-        return bool(self.worker.take_ended_loads()[0]) and not self.worker.take_failed_block_ids()
+        concurrent.futures.wait(self.worker.loads._runs, timeout_s)
+        return (
+            bool(self.worker.take_ended_loads()[0])
+            and not self.worker.loads.take_invalid_block_ids()
+        )
 
     def halve_blocks(self):
         """From now on a block is two stored ones, as large portable blocks are."""
@@ -231,7 +235,7 @@ class Rank:
     def begin_load(self, keys, ids):
         """Its pass begins too. The first stage must not be held."""
         self.loading = load = transfer(keys, ids)
-        load.load_number, load.is_in_step, load.overlap = next(self.numbers), True, Overlap(0, 0, 0)
+        load.load_number, load.start, load.costs = next(self.numbers), Start.AT_ONCE, Costs(0, 0)
         self.memory.start_write(bytes(self.memory.nbytes))
         plan = Plan([self.geometry], loads={"r": load}, patience_s=60)
         plan.awaited = {load.load_number: ids[:1]}
@@ -239,9 +243,9 @@ class Rank:
 
     def attend(self, layer):
         """The ids that hold the right bytes when this layer runs."""
-        self.worker.wait_for_layer(f"layer{layer}")
+        self.worker.loads.wait_for_layer(f"layer{layer}")
         if layer == 1:
-            self.worker.wait_for_layer("sharing")
+            self.worker.loads.wait_for_layer("sharing")
         data = self.memory.read()
         return [
             block
@@ -250,9 +254,9 @@ class Rank:
         ]
 
     def end_load(self):
-        self.worker.end_pass()
+        self.worker.loads.end_pass()
         assert not any(self.worker.take_ended_loads())
-        return sorted(self.worker.take_failed_block_ids())
+        return sorted(self.worker.loads.take_invalid_block_ids())
 
     def hold_loads_after(self, count):
         """Only that many more copies end, until this is called with None."""
@@ -260,8 +264,9 @@ class Rank:
             self.gate.set()
             return
         self.gate, calls = threading.Event(), itertools.count()
-        wait = types.MethodType(Worker._wait, self.worker)
-        self.worker._wait = lambda op: (next(calls) < count or self.gate.wait()) and wait(op)
+        copier = self.worker._copier
+        wait = types.MethodType(type(copier).wait, copier)
+        copier.wait = lambda op: (next(calls) < count or self.gate.wait()) and wait(op)
 
     def sleep(self):
         self.worker.unregister()

@@ -94,7 +94,7 @@ class Pod:
         for save in plan.saves.values():
             keys = self.geometry.stored_keys(save.hashes)
             self.blocks.save(keys, bytes(len(keys) << 20))
-        ended = SimpleNamespace(numbers=list(plan.saves))
+        ended = SimpleNamespace(saves=list(plan.saves))
         self.side.update(
             SimpleNamespace(finished_recving=list(plan.loads), kv_connector_worker_meta=ended)
         )

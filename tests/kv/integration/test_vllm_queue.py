@@ -65,7 +65,7 @@ class Engine:
         return self.side.plan(SimpleNamespace(preempted_req_ids=(), num_scheduled_tokens=scheduled))
 
     def report(self, loads=(), saves=()):
-        ended = SimpleNamespace(numbers=list(saves))
+        ended = SimpleNamespace(saves=list(saves))
         self.side.update(SimpleNamespace(finished_recving=loads, kv_connector_worker_meta=ended))
 
 

@@ -176,7 +176,7 @@ class Hybrid:
             for i, manager in enumerate(managers)
         ]
         self.drafts = {}
-        self.relays, self.ended = [parts.Relay() for _ in managers], parts.EndedSaves
+        self.relays, self.ended = [parts.Relay() for _ in managers], parts.Report
         self.request = SimpleNamespace(request_id="r", block_hashes=hashes(16), lora_request=None)
         vars(self.request).update(mm_features=[], num_tokens=33, num_prompt_tokens=33)
         vars(self.request).update(shared_prefix_boundary=0, num_computed_tokens=0)

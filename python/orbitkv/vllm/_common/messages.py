@@ -16,6 +16,7 @@ from ..._adapter.drops import Drops
 from ..._adapter.hints import Hint
 from ..._client.cache import Capacity
 from ..._client.chains import Chain
+from .overlap import Costs, Start
 
 # (pipeline rank, tensor rank)
 RankId = tuple[int, int]
@@ -94,14 +95,6 @@ class Adapter(NamedTuple):
     from_hub: bool = False
 
 
-class Overlap(NamedTuple):
-    """The scheduler's estimates for a load that may go on during its request's first pass."""
-
-    copy_s: float  # if it has the link to itself
-    prefill_s: float  # that the request adds to that pass
-    step_s: float  # without a prefill
-
-
 @dataclass
 class Transfer:
     hashes: Chain = field(default_factory=Chain)
@@ -110,10 +103,10 @@ class Transfer:
     runs: list[tuple[int, int]] = field(default_factory=list)
     adapter: Adapter | None = None  # the one that the keys name
     awaits_reads: bool = False  # of a load: its blocks may not all be in the pool yet
+    start: Start = Start.AT_END  # of a load's request
     # Of a load that may not have ended when its request runs; see _scheduler/step_loads.py.
     load_number: int | None = None
-    is_in_step: bool = False  # Its request runs in this very step, instead of when the ranks say.
-    overlap: Overlap | None = None  # Without it, the load ends before the pass begins.
+    costs: Costs | None = None  # Without them, the load ends before the pass begins.
     depends_on: tuple[int, ...] = ()  # of a save: it must not run if one of these loads has failed
 
     def __post_init__(self) -> None:
@@ -197,14 +190,14 @@ class Plan(KVConnectorMetadata):  # type: ignore[misc]
 
 
 @dataclass
-class EndedSaves(KVConnectorWorkerMetadata):  # type: ignore[misc]
-    """What the workers report after a step: ended saves, answers, and whether it has succeeded.
+class Report(KVConnectorWorkerMetadata):  # type: ignore[misc]
+    """What the workers report after a step: ended transfers, answers, and if it has succeeded.
 
     A save's number appears once for each rank on which it has ended.
     A question's answer comes once from each host.
     """
 
-    numbers: list[int]
+    saves: list[int] = field(default_factory=list)
     stored_nothing: bool = False
     answers: list[tuple[int, list[bytes]]] = field(default_factory=list)
     # From each rank, for each pending save: its number, and whether its step has succeeded.
@@ -216,10 +209,10 @@ class EndedSaves(KVConnectorWorkerMetadata):  # type: ignore[misc]
     copies: list[tuple[int, float]] = field(default_factory=list)  # from the pool: blocks, seconds
     drops: dict[str, Drops] = field(default_factory=dict)  # by host, when they have changed
 
-    def aggregate(self, other: KVConnectorWorkerMetadata) -> EndedSaves:
-        assert isinstance(other, EndedSaves)
-        return EndedSaves(
-            self.numbers + other.numbers,
+    def aggregate(self, other: KVConnectorWorkerMetadata) -> Report:
+        assert isinstance(other, Report)
+        return Report(
+            self.saves + other.saves,
             self.stored_nothing or other.stored_nothing,
             self.answers + other.answers,
             self.verdicts + other.verdicts,

@@ -11,11 +11,12 @@ import logging
 from collections.abc import Iterator
 
 from ..._adapter.reasons import Reason
+from .._common.overlap import Start
 from .._internals.release import skips_reading
 from .._start.config import Options
 from .positions import Basis
 from .prompt import Prompt
-from .request import Path, TrackedRequest
+from .request import TrackedRequest
 
 # The others can surprise an operator, so they are warnings.
 _EXPECTED = (
@@ -119,7 +120,7 @@ def declined_loads(
             end = allowed
         if request.hit:
             end = min(request.hit.tokens, prompt.request.num_tokens - 1)
-        if request.path is Path.RECOMPUTED:
+        if request.start is Start.RECOMPUTED:
             yield Reason.SHORT_HIT, end - cached
         elif end - cached < options.min_load_tokens:
             yield Reason.MIN_LOAD_TOKENS, end - cached

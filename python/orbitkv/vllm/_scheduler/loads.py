@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 
 from ..._client.errors import Error, RateLimitedLog
 from .._common.messages import MARKS, Transfer
+from .._common.overlap import Start
 from .._internals.release import skips_reading
 from .._internals.scheduling import allow_another_load, keep_state_at
 from .._start.config import Options
@@ -25,13 +26,13 @@ from .own_hits import OwnHits
 from .prefetches import Prefetches
 from .prompt import Prompt
 from .rechecks import Rechecks
-from .request import Path, State, TrackedRequest
+from .request import State, TrackedRequest
 from .request_log import RequestLog
 from .routers import Routers
 from .search import NO_HANDOFF, Hit, Search
 from .shared_loads import SharedLoads
-from .short_hits import ShortHits
 from .slow_hits import SlowHits
+from .starts import Starts
 
 # Each takes some of the connection's requests. lookahead.py limits their size.
 _MAX_LEASES = 64
@@ -50,12 +51,12 @@ class Loads:
         handoffs: Handoffs,
         routers: Routers,
         slow_hits: SlowHits,
-        short_hits: ShortHits,
+        starts: Starts,
         record: Callable[[float, bool], None],
     ) -> None:
         self._options, self._managers, self._record = options, managers, record
         self._handoffs, self._routers, self._slow_hits = handoffs, routers, slow_hits
-        self._short_hits = short_hits
+        self._starts = starts
         self._open_searches: set[Search] = set()
         self._new_searchers: list[TrackedRequest] = []  # since the last step
         self._lookahead = Lookahead(batching)
@@ -122,8 +123,10 @@ class Loads:
         if self._leaves_out_partial_block(request, range(own_hit, hit.tokens)):
             hit = hit._replace(tokens=request.prompt.rules.floor(hit.tokens))
         if hit.tokens > own_hit:
-            request.path = self._short_hits.path_of(request, range(own_hit, hit.tokens))
-        if request.path is Path.RECOMPUTED:
+            request.start, request.delay_s = self._starts.choose(
+                request, range(own_hit, hit.tokens)
+            )
+        if request.start is Start.RECOMPUTED:
             is_branch = hit.seen_tokens > hit.tokens
             hit = Hit(own_hit, own_hit, hit.seen_tokens if is_branch else own_hit)
         if not self._is_its_turn(request, range(own_hit, hit.tokens)):
@@ -162,7 +165,7 @@ class Loads:
         if self._shares_loads and self._shared_loads.should_wait(request, load):
             self._admission.pass_over(request)
             return False
-        if request.path is Path.IN_STEP:
+        if request.start is Start.AT_ONCE:
             return self._admission.admit_to_batch(request, load.stop)
         return self._admission.admit_load(request)
 
@@ -198,7 +201,7 @@ class Loads:
 
     def _update_state(self, request: TrackedRequest, own_hit: int) -> None:
         """vLLM asks only about a request without blocks. After a load, it has discarded them."""
-        request.own_hit, request.path = own_hit, Path.ASYNCHRONOUS
+        request.own_hit, request.start, request.delay_s = own_hit, Start.AT_END, 0
         self._requeue_waiters(request)
         if request.state in (State.LOADING, State.LOAD_DISCARDED):
             self._enter(request, State.LOAD_DISCARDED)  # Another try might fail for ever.
@@ -345,7 +348,7 @@ class Loads:
         if is_tail:
             self._request_log.add_tail(request)
         self._request_log.admit(request)
-        self._short_hits.admit(request)
+        self._starts.admit(request)
         if not tokens:
             self.run(request)
             return None
@@ -364,7 +367,7 @@ class Loads:
             if request.state is State.SEARCHING:  # Only a known answer can be rechecked.
                 self._poll(request)
         self._admission.end_step()
-        self._short_hits.end_step()
+        self._starts.end_step()
         self._adapter_slots.end_step()
         self._lookahead.end_step()
         self.poll()
@@ -384,7 +387,7 @@ class Loads:
 
     def join_batch(self, request: TrackedRequest) -> None:
         """vLLM runs it, while its load goes on and keeps its leases."""
-        request.path = Path.IN_STEP
+        request.start = Start.AT_ONCE
         self._admission.follow(request)
         self._request_log.join_batch(request)
 

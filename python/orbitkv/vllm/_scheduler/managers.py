@@ -10,7 +10,7 @@ from ..._adapter.drops import Drops
 from ..._adapter.hints import Hint, Sender
 from ..._client.chains import Chain
 from .._common.hosts import Answer, Host, Hosts
-from .._common.messages import EndedSaves, Geometry, Plan, Question
+from .._common.messages import Geometry, Plan, Question, Report
 from .._common.rules import Rules
 from .._start.config import Options
 
@@ -113,7 +113,7 @@ class Managers:
             self._sender.poll()
         return self._relay.take_plan() if self._relay else Plan()
 
-    def receive(self, report: EndedSaves) -> None:
+    def receive(self, report: Report) -> None:
         """Call last_drop() next if it has drops."""
         self._drops.update(report.drops)
         if self._relay:

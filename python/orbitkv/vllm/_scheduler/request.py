@@ -6,6 +6,7 @@ import enum
 from dataclasses import dataclass, field
 
 from ..._client.cache import Source
+from .._common.overlap import Start
 from .._common.request_params import always_loads
 from .announcement import Announcement
 from .prompt import Prompt
@@ -23,15 +24,6 @@ class State(enum.Enum):
     LOAD_DISCARDED = enum.auto()  # vLLM has kept nothing of it, and will compute the prompt.
     RUNNING = enum.auto()
     ENDED = enum.auto()
-
-
-class Path(enum.Enum):
-    """How a request gets the tokens of its hit; see short_hits.py."""
-
-    ASYNCHRONOUS = enum.auto()  # It runs after its load, if it has one.
-    IN_STEP = enum.auto()  # The load is a part of its first step; see step_loads.py.
-    EARLY = enum.auto()  # It waits until the rest of its load fits that step, and is then IN_STEP.
-    RECOMPUTED = enum.auto()
 
 
 @dataclass(eq=False)
@@ -52,7 +44,8 @@ class TrackedRequest:
     load_number: int | None = None  # while it is LOADING; see step_loads.py
     has_searched: bool = False
     is_counted: bool = False  # The manager knows what served its prompt.
-    path: Path = Path.ASYNCHRONOUS  # of the latest answer
+    start: Start = Start.AT_END  # of the latest answer
+    delay_s: float = 0  # that this start causes for the batch
     has_raced: bool = False  # It has computed the head of its hit; see races.py.
     before_race: tuple[int, int] | None = None  # its own hit and its loaded tokens at that time
     tail_tokens: int = 0  # loaded after that head, as far as its client will be told
@@ -82,7 +75,7 @@ class TrackedRequest:
     @property
     def is_in_batch(self) -> bool:
         is_loading = self.state is State.LOADING
-        return self.state is State.RUNNING or (is_loading and self.path is Path.IN_STEP)
+        return self.state is State.RUNNING or (is_loading and self.start is Start.AT_ONCE)
 
     @property
     def skipped_tokens(self) -> int:

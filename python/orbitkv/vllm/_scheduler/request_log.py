@@ -8,9 +8,10 @@ from dataclasses import dataclass
 
 from ..._adapter.reasons import Reason
 from ..._adapter.request_line import RequestLine, Stop, never_raises
+from .._common.overlap import Start
 from .._start.config import Options
 from .declined import declined_loads
-from .request import Path, State, TrackedRequest
+from .request import State, TrackedRequest
 
 # Below vLLM's own logger, so that it has vLLM's level.
 _logger = logging.getLogger("vllm.orbitkv.requests")
@@ -65,7 +66,7 @@ class RequestLog:
             entry.line.sources = request.load_sources()
             entry.promised_tokens = max(entry.promised_tokens, request.load.stop)
             entry.stop = self._why_no_more(request, entry)
-            if request.path is not Path.IN_STEP:
+            if request.start is not Start.AT_ONCE:
                 entry.waits_since_s = time.monotonic()
 
     def join_batch(self, request: TrackedRequest) -> None:

@@ -21,7 +21,8 @@ from ..._client.groups import Group
 from ..._identity.weights import UnseenEngine, Weights
 from .._common.adapters import Adapters
 from .._common.eviction import evict_all
-from .._common.messages import EndedSaves, Geometry, Plan
+from .._common.messages import Geometry, Plan, Report
+from .._common.overlap import Start
 from .._common.rules import Rules
 from .._internals.racing import PrefillControl
 from .._internals.release import skips_reading
@@ -36,13 +37,13 @@ from .lost_prefixes import LostPrefixes
 from .managers import Managers
 from .prompt import Model, Prompt
 from .races import Races
-from .request import Path, State, TrackedRequest
+from .request import State, TrackedRequest
 from .resume import junction, passed_partial_block, resume_point, retention
 from .routers import Routers
 from .save_planner import SavePlanner
 from .saves import Saves
-from .short_hits import ShortHits
 from .slow_hits import SlowHits
+from .starts import Starts
 from .step_loads import StepLoads
 from .step_times import StepTimes
 
@@ -122,10 +123,10 @@ class Scheduler:
             control, managers, batching, times, requests, self.declined.count_raced, self._requeue
         )
         self._slow_hits = slow_hits = SlowHits(options, managers, rule, times, self._races)
-        self._short_hits = ShortHits(options, times, self._rules)
+        self._starts = Starts(options, times, self._rules)
         handoffs, routers = self._handoffs, self.routers
         self._loads = Loads(
-            options, batching, managers, handoffs, routers, slow_hits, self._short_hits, record
+            options, batching, managers, handoffs, routers, slow_hits, self._starts, record
         )
 
     def close(self) -> None:
@@ -182,7 +183,7 @@ class Scheduler:
 
     def loads_in_step(self, request_id: str) -> bool:
         """For the tokens that match() has just returned."""
-        return self._requests[request_id].path is Path.IN_STEP
+        return self._requests[request_id].start is Start.AT_ONCE
 
     def wants_questions(self) -> bool:
         """Whether vLLM should call match() for more of its queue in this step."""
@@ -192,7 +193,7 @@ class Scheduler:
         request = self._requests.get(request_id)
         if request is None:
             return
-        if request.state is State.LOADING and request.path is Path.EARLY:
+        if request.state is State.LOADING and request.start is Start.IN_MID_COPY:
             self._loads.join_batch(request)
             return
         if request.state is State.LOAD_ENDED:
@@ -223,9 +224,8 @@ class Scheduler:
             self._races.count_tail(request, len(load))
         self._races.admit(request, functools.partial(self.sources, request_id, len(load)))
         transfer = self._loads.admit(request, tables, load)
-        if transfer and request.path in (Path.IN_STEP, Path.EARLY):
-            transfer.is_in_step = request.path is Path.IN_STEP
-            transfer.overlap = self._short_hits.overlap_of(request, load)
+        if transfer and request.start in (Start.AT_ONCE, Start.IN_MID_COPY):
+            transfer.start, transfer.costs = request.start, self._starts.costs_of_overlap(request)
             transfer.load_number = request.load_number = self._step_loads.add(request)
 
     def sources(self, request_id: str, tokens: int, skipped: int = 0) -> dict[int, int]:
@@ -289,7 +289,7 @@ class Scheduler:
         plan.earlier_passes, plan.has_pass = self._passes, bool(scheduled)
         if plan.has_pass:
             self._passes += 1
-        plan.patience_s = self._short_hits.patience_s
+        plan.patience_s = self._starts.patience_s
         plan.starts_at_once = self._rules.overlaps_loads
         self._step_loads.note_step(plan, scheduled)
         self._times.begin_step(step, bool(plan.awaited))
@@ -376,10 +376,10 @@ class Scheduler:
             if request and request.load_number is None:  # Otherwise it may only run.
                 self._loads.end_load(request)
         ended = output.kv_connector_worker_meta
-        for number in getattr(ended, "numbers", ()):
+        for number in getattr(ended, "saves", ()):
             self.saves.rank_ended(number)
-        if isinstance(ended, EndedSaves):
-            if ended.numbers:
+        if isinstance(ended, Report):
+            if ended.saves:
                 self.saves.are_failing = ended.stored_nothing
             for number, succeeded in ended.verdicts:
                 self.saves.rank_computed(number, succeeded)
@@ -389,9 +389,9 @@ class Scheduler:
             self._follow_copies(ended)
         self._loads.poll()
 
-    def _follow_copies(self, ended: EndedSaves) -> None:
+    def _follow_copies(self, ended: Report) -> None:
         for number in ended.failed_loads:
-            self._short_hits.pause()
+            self._starts.pause()
             for reader in self._step_loads.fail(number):
                 # vLLM discards the others with the first step in which they read the load.
                 if reader.is_in_batch and reader.prompt.request.status.name == "PREEMPTED":
@@ -400,7 +400,7 @@ class Scheduler:
             if request := self._step_loads.rank_ended(number):
                 self._loads.end_load(request)
         if ended.copies:
-            self._short_hits.note_copies(ended.copies)
+            self._starts.note_copies(ended.copies)
 
     def _fail_in_step(self, request: TrackedRequest) -> None:
         if request.has_raced:  # vLLM would count the head that it has computed as a hit.

@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from ..._client.cache import Namespace, Operation
-from ..._client.errors import Error
+from ..._client.chains import Chain
+from ..._client.errors import Error, RateLimitedLog
 from ..._client.layout import Layout
+from .._common.adapters import LoadedAdapters
+from .._common.hosts import Host
+from .._common.messages import MARKS, Geometry, RankId, Transfer
 from .checks import Check
+from .slots import Slots
 
 
 class Copy(NamedTuple):
@@ -21,7 +27,7 @@ class Copy(NamedTuple):
     check: Check | None = None  # of a load that the manager does not verify
 
 
-def restore_some(
+def _restore_some(
     blocks: Namespace,
     keys: list[bytes],
     layouts: list[Layout],
@@ -46,3 +52,100 @@ def begin(copies: Iterable[Copy]) -> float:
         with contextlib.suppress(Error):
             operation.poll()  # This sends it.
     return began_s
+
+
+class Copier:
+    """Starts copies on the model's thread. Any thread may wait for them.
+
+    Until the worker has set `host`, every copy fails.
+    """
+
+    def __init__(self, rank: RankId, slots: Slots, adapters: LoadedAdapters | None) -> None:
+        self.slots = slots
+        self.host: Host | None = None
+        self.geometries: dict[int, Geometry] = {}  # by group
+        self._rank, self._adapters = rank, adapters
+        self._log = RateLimitedLog()
+
+    def has_adapter_of(self, transfer: Transfer, kind: str) -> bool:
+        """vLLM may load an adapter only after its request's blocks."""
+        if transfer.adapter is None:
+            return True
+        return self._adapters is not None and self._adapters.agree_with(
+            transfer.adapter, kind == "load"
+        )
+
+    def load(self, group: int, hashes: Chain, ids: list[int], slots: range, at_once: bool) -> Copy:
+        """With `at_once`, it does not wait for the work that is queued on the model's stream."""
+        geometry = self._geometry_of(group, slots)
+        if geometry is None:
+            return Copy([], len(hashes), 0)
+        copy = Copy([], len(hashes), geometry.bytes_of(self._rank, slots), geometry.parts)
+        if self.host is None:
+            return copy
+        blocks, keys = self.host.namespaces[group], geometry.stored_keys(hashes)
+        stored_ids = self.slots.stored_ids(ids)
+        with self._failing_as_a_whole(copy):
+            layouts = self.slots.layouts(geometry, self._rank, slots)
+            if group != MARKS:
+                repeat = functools.partial(_restore_some, blocks, keys, layouts, stored_ids)
+                copy = copy._replace(
+                    check=self.slots.checks.plan(slots, ids, copy.block_bytes, repeat)
+                )
+            sums = copy.check.checksums if copy.check else None
+            for layout in layouts:
+                copy.operations.append(
+                    blocks.start_restore(keys, layout, stored_ids, at_once=at_once, checksums=sums)
+                )
+        return copy
+
+    def save(
+        self, group: int, hashes: Chain, ids: list[int], slots: range, drop_mark: int | None
+    ) -> Copy:
+        geometry = self._geometry_of(group, slots)
+        if geometry is None or not geometry.is_saved_by(self._rank):
+            return Copy([], len(hashes), 0)
+        copy = Copy([], len(hashes), geometry.bytes_of(self._rank, slots), geometry.parts)
+        if self.host is None:
+            return copy
+        blocks, keys = self.host.namespaces[group], geometry.stored_keys(hashes)
+        stored_ids = self.slots.stored_ids(ids)
+        with self._failing_as_a_whole(copy):
+            for layout in self.slots.layouts(geometry, self._rank, slots):
+                copy.operations.append(
+                    blocks.start_save(keys, layout, stored_ids, drop_mark=drop_mark)
+                )
+        return copy
+
+    def _geometry_of(self, group: int, slots: range) -> Geometry | None:
+        """None if this rank has nothing of these slots. MARKS has only one."""
+        geometry = self.geometries.get(group)
+        if geometry and self._rank in geometry.first_slots:
+            return geometry if slots.start < len(geometry.slot_bytes) else None
+        return None
+
+    @contextlib.contextmanager
+    def _failing_as_a_whole(self, copy: Copy) -> Iterator[None]:
+        try:
+            yield
+        except Error as error:
+            self._log.warn("cannot start a transfer: %s", error)
+            while copy.operations:
+                copy.operations.pop().close()
+
+    def wait(self, copy: Copy) -> int:
+        """The number of leading blocks that need no more from this rank."""
+        if not copy.block_bytes:
+            return copy.blocks
+        try:
+            if len(copy.operations) > 1:  # Otherwise a sliding lease would be read for each.
+                for operation in copy.operations:
+                    operation.send()
+            blocks = min((each.wait() or 0 for each in copy.operations), default=0) // copy.parts
+            return self.slots.checks.count_correct(copy.check, blocks) if copy.check else blocks
+        except Error as error:
+            self._log.warn("a transfer failed: %s", error)
+            return 0
+        finally:
+            for operation in copy.operations:
+                operation.close()

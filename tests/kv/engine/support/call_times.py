@@ -25,7 +25,7 @@ METHODS = {
     f"{CONNECTORS}.offloading_connector:OffloadingConnector": HOOKS,
     f"{CONNECTORS}.simple_cpu_offload_connector:SimpleCPUOffloadConnector": HOOKS,
     "orbitkv.vllm._connector:OrbitKVConnector": HOOKS,
-    "orbitkv.vllm._worker.side:Worker": "_wait",
+    "orbitkv.vllm._worker.copies:Copier": "wait",
     "orbitkv.vllm._worker.checks:Checks": "count_correct",
 }
 SHORTEST_S = 50e-6

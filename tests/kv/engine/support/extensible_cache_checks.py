@@ -69,7 +69,7 @@ class Rank:
             view[BLOCKS - 1].random_()
         transfer = Transfer(hashes(1, key), [BLOCKS - 1], [(0, 1)])
         self.worker.start_saves(Plan(self.geometries, saves={0: transfer}))
-        wait_for(lambda: getattr(self.worker.take_ended_saves(), "numbers", ()), "the save")
+        wait_for(lambda: getattr(self.worker.take_report(), "saves", ()), "the save")
         return self.block(BLOCKS - 1)
 
     def load(self, key):

@@ -15,10 +15,10 @@ from vllm.distributed.parallel_state import get_tp_group
 
 from orbitkv.cli._cuda import Gpu, GpuBuffer, VirtualBuffer
 from orbitkv.vllm import OrbitKVConnector
-from orbitkv.vllm._worker import pass_loads
+from orbitkv.vllm._worker import loads
 from orbitkv.vllm._worker import side as _worker
 
-_worker._MIN_SAVE_BYTES, pass_loads._MIN_STAGE_BYTES = 0, 1  # The model is tiny.
+_worker._MIN_SAVE_BYTES, loads._MIN_STAGE_BYTES = 0, 1  # The model is tiny.
 
 
 def wait_for(condition, what):
@@ -73,24 +73,24 @@ class FaultyLayersConnector(FakeGpuConnector):
 
     def set_xfer_handshake_metadata_pp_aware(self, metadata):
         super().set_xfer_handshake_metadata_pp_aware(metadata)
-        short_hits = self._scheduler._short_hits
-        short_hits._copy_cost, short_hits.pause = lambda load: 2, lambda: None
+        layer_loads.copies_take(self._scheduler, lambda: 2)
+        self._scheduler._starts.pause = lambda: None
         self._scheduler._times.first_prefill_s = lambda tokens: 0
         self._scheduler._times.end_step = lambda: None
-        short_hits._options.timeout_s = 60  # A pass waits for 3 s.
+        self._scheduler._options.timeout_s = 60  # A pass waits for 3 s.
 
     def register_kv_caches(self, kv_caches):
         super().register_kv_caches(kv_caches)
-        pass_loads.PassLoad.fits_under_its_pass = lambda load, now_s: load.ended_stages > 0
-        loads, numbers = self._worker._pass_loads, itertools.count()
+        loads.Load.fits_under_its_pass = lambda load, now_s: load.ended_stages > 0
+        own, numbers = self._worker.loads, itertools.count()
 
         def disturb(slots):
             if slots.stop < self._worker._slots.count:
                 return True
-            wait_for(lambda: loads.is_in_doubt, "the pass")
+            wait_for(lambda: own.is_in_doubt, "the pass")
             fault = next(numbers)
             if fault == 2:
-                wait_for(lambda: loads.has_late_copy, "the end of the pass's patience")
+                wait_for(lambda: own.has_late_copy, "the end of the pass's patience")
             time.sleep(0.1)
             return fault != 1
 

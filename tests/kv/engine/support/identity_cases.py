@@ -109,7 +109,7 @@ def copy_block(writer, reader, number, group, key):
         writer.views[name][1].view(torch.uint8).random_()
     save, load = (Transfer(hashes(1, key), [block], [(number, 1)]) for block in (1, 2))
     writer.worker.start_saves(Plan(writer.geometries, saves={0: save}))
-    wait_for(lambda: getattr(writer.worker.take_ended_saves(), "numbers", ()), "the save")
+    wait_for(lambda: getattr(writer.worker.take_report(), "saves", ()), "the save")
     reader.worker.start_loads(Plan(reader.geometries, loads={"r": load}))
     wait_for(lambda: reader.worker.take_ended_loads()[0], "the load")
     for name in group.layer_names:

@@ -7,15 +7,20 @@ import functools
 
 from vllm.distributed.kv_transfer import get_kv_transfer_group
 
-from orbitkv.vllm._worker import pass_loads, slots
+from orbitkv.vllm._worker import loads, slots
+from orbitkv.vllm._worker.copies import Copy
 
-OPTION = {"orbitkv.layerwise_loads": True}
+
+def copies_take(side, part):
+    """`part` returns the share of a step's budget that the next copy takes."""
+    starts = side._starts
+    starts._copy_s = lambda load: part() * starts._budget_s
 
 
 def divide_layers():
     """Call it before the engine starts. Every load then has a stage for each layer."""
     slots.Slots._gains_from_layers = lambda _: True
-    slots.SMALL_COPY_BYTES, pass_loads._MIN_STAGE_BYTES = 0, 1
+    slots.SMALL_COPY_BYTES, loads._MIN_STAGE_BYTES = 0, 1
 
 
 class _Deferred:
@@ -39,14 +44,14 @@ class _Deferred:
 
 def defer_stages(before, chooses=lambda: True):
     """`before` takes the slots of each chosen stage, on the thread that waits for it."""
-    worker = get_kv_transfer_group()._worker
-    start = functools.partial(type(worker)._copy, worker)
+    copier = get_kv_transfer_group()._worker._copier
+    start = functools.partial(type(copier).load, copier)
 
-    def defer(kind, host, group, hashes, ids, slots):
-        copy = functools.partial(start, kind, host, group, hashes, ids, slots)
-        if kind != "load" or len(slots) == worker._slots.count or not chooses():
+    def defer(group, hashes, ids, slots, at_once):
+        copy = functools.partial(start, group, hashes, ids, slots, at_once)
+        if len(slots) == copier.slots.count or not chooses():
             return copy()
         deferred = _Deferred(functools.partial(before, slots), copy)
-        return pass_loads.Copy([deferred], len(ids), 1)
+        return Copy([deferred], len(ids), 1)
 
-    worker._copy = defer
+    copier.load = defer

@@ -24,7 +24,7 @@ from vllm.v1.worker.gpu.kv_connector import get_kv_connector
 
 from orbitkv.cli._cuda import Gpu, GpuBuffer
 from orbitkv.vllm._start import kv_layout
-from orbitkv.vllm._worker import pass_loads, side, slots
+from orbitkv.vllm._worker import loads, side, slots
 
 LAYERS, BLOCK_TOKENS, BLOCK_BYTES, SCALE = 32, 64, 16384, 512
 # A prefill takes this for each token, and for each pair of a token and an earlier one.
@@ -101,7 +101,7 @@ class Runner:
         CPUWorker.execute_model, CPUWorker.sample_tokens = self._execute, self._sample
         standalone_model_runner.get_kv_connector = self._connect
         side._MIN_SAVE_BYTES //= SCALE
-        pass_loads._MIN_STAGE_BYTES //= SCALE
+        loads._MIN_STAGE_BYTES //= SCALE
         slots.SMALL_COPY_BYTES //= SCALE
         kv_layout.SMALL_COPY_BYTES //= SCALE
 

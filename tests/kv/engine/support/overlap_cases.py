@@ -11,13 +11,20 @@ import torch
 from engines import tokens
 from kvharness import wait_for
 from random_engine import MARKER
-from step_load_cases import PREFIX, allow_any_copy, freeze, late_loads, preempt_all, replies
+from step_load_cases import (
+    PREFIX,
+    all_loads,
+    allow_any_copy,
+    freeze,
+    late_loads,
+    preempt_all,
+    replies,
+)
 from vllm.distributed.kv_transfer import get_kv_transfer_group
 from vllm.forward_context import get_forward_context
 
 from orbitkv.vllm import _connector
-from orbitkv.vllm._common.messages import Overlap
-from orbitkv.vllm._worker import pass_loads
+from orbitkv.vllm._worker import loads as worker_loads
 
 DEADLINE_S = 60
 # The first needs several steps. The others hit its blocks in vLLM's cache.
@@ -28,7 +35,7 @@ class Layers:
     """The first layer of a load is copied at once, and each other only when a pass waits for it."""
 
     def __init__(self, engine, admission, fault=lambda: True):
-        loads = get_kv_transfer_group()._worker._pass_loads
+        loads = get_kv_transfer_group()._worker.loads
         self._fault, self._faulty_slot = fault, loads._slots.count // 2
         self._wanted = [threading.Event() for _ in range(loads._slots.count)]
         self._wanted[0].set()
@@ -44,8 +51,8 @@ class Layers:
         allow_any_copy(engine)
         engine.side._times.first_prefill_s = lambda tokens: 0
         if admission == "early":
-            engine.side._short_hits._copy_cost = lambda load: 2
-            pass_loads.PassLoad.fits_under_its_pass = lambda load, now_s: load.ended_stages > 0
+            layer_loads.copies_take(engine.side, lambda: 2)
+            worker_loads.Load.fits_under_its_pass = lambda load, now_s: load.ended_stages > 0
 
     def _before(self, slots):
         assert self._wanted[slots.start].wait(DEADLINE_S)
@@ -108,16 +115,16 @@ def hit(engine, admission, hooks="called"):
                 return calls_hooks()
 
         _connector._calls_hooks_of_layers = in_full_graph
-    end_pass = connector._worker.end_pass
+    end_pass = connector._worker.loads.end_pass
 
     def end_and_release():
-        if connector._worker._pass_loads.is_in_doubt:
+        if connector._worker.loads.is_in_doubt:
             if hooks == "bug":
-                connector._worker._pass_loads._unhooked_layers.clear()
+                connector._worker.loads._unhooked_layers.clear()
             layers.release()
         end_pass()
 
-    connector._worker.end_pass = end_and_release
+    connector._worker.loads.end_pass = end_and_release
     result = engine.ask(PROMPTS[0], max_tokens=4)
     return {
         "cached": result["cached"],
@@ -138,7 +145,7 @@ def failure(engine, admission, fault, then):
     faults = {"lost": lambda: False, "late": lambda: pass_ended.wait(DEADLINE_S), "killed": kill}
     layers = Layers(engine, admission, faults[fault])
     if fault == "late":
-        engine.side._short_hits._options.timeout_s = 20  # A pass waits for a twentieth of it.
+        engine.side._options.timeout_s = 20  # A pass waits for a twentieth of it.
     first, *_ = [engine.add(prompt, 4) for prompt in PROMPTS]
     engine.answer_together()
     step_until(engine, lambda: engine.scheduler.running)
@@ -170,7 +177,7 @@ def failure_before_the_step(engine, then):
         if then == "abort":
             engine.abort(first)
         layers.release()
-        step_until(engine, lambda: not get_kv_transfer_group()._worker._pass_loads)
+        step_until(engine, lambda: all(load.is_reported for load in all_loads()))
         step_until(engine, lambda: not engine.side.needs_steps)  # A pause waits for that.
     return {"wrong": count_wrong(engine, right, aborted=then == "abort")}
 
@@ -193,7 +200,7 @@ def abort_while_waiting(engine):
 def stalled_manager(engine):
     """A load whose first layer has not come stays out of the batch. Returns the others' tokens."""
     (right,) = prepare(engine, PROMPTS[:1])
-    engine.side._short_hits._copy_cost = lambda load: 2
+    layer_loads.copies_take(engine.side, lambda: 2)
     engine.side._times.first_prefill_s = lambda tokens: 1000
     engine.add(PROMPTS[0], 4)
     engine.answer_together()
@@ -205,27 +212,6 @@ def stalled_manager(engine):
     os.kill(engine.manager.pid, signal.SIGCONT)
     result, _ = engine.finish()
     return {"waiting": waiting, "cached": result["cached"], "is_right": result["tokens"] == right}
-
-
-def stages_before_the_step(engine):
-    """Eight stages take 10 ms each, and a step 4 ms. Returns after how many the request may run."""
-
-    def first_fit(prefill_s, stage_s=0.01, quiet_s=0.0):
-        stages = [pass_loads.Stage(range(n, n + 1), None) for n in range(8)]
-        load = pass_loads.PassLoad(0, Overlap(0.08, prefill_s, 0.004), "r", stages)
-        for ended in range(8):
-            load.ended_stages, load.busy_s = ended, ended * stage_s
-            if load.fits_under_its_pass(quiet_s):
-                return ended
-        return 8
-
-    return {
-        "no prefill": first_fit(0),
-        "prefill": first_fit(0.036),
-        "long prefill": first_fit(1),
-        "slow link": first_fit(0.036, stage_s=0.02),
-        "stalled": first_fit(1, quiet_s=0.03),
-    }
 
 
 def last_block(engine, in_step):

@@ -156,8 +156,8 @@ def sibling_loads(engine):
 def lost_tail(engine):
     """The manager dies before the tail is copied in its step, so all of the hit is computed."""
     leave_to_disk(engine, PROMPT)
-    worker = get_kv_transfer_group()._worker
-    load = worker._start_pass_loads
+    loads = get_kv_transfer_group()._worker.loads
+    load = loads.start
 
     def kill_and_load(*args):
         if any(race.phase is Phase.JOINED for race in engine.side._races._races.values()):
@@ -165,7 +165,7 @@ def lost_tail(engine):
             killed.append(True)
         load(*args)
 
-    killed, worker._start_pass_loads = [], kill_and_load
+    killed, loads.start = [], kill_and_load
     engine.add(PROMPT, 1)
     race = step_until(engine, Phase.COMPUTING)
     while race.is_reading:

@@ -19,7 +19,7 @@ from vllm.v1.engine import core
 from vllm_driver import Driver, pictures
 from vllm_training import harmless
 
-from orbitkv.vllm._worker import pass_loads
+from orbitkv.vllm._worker import loads
 
 # As a float32, and as each byte of one, this is far larger than any real key, value or state.
 MARKER = 66
@@ -49,10 +49,9 @@ class MarkingEngine(Driver):
             cpu_kernels.schedule_asynchronously(CpuPlatform)
         for function in gpu_order.KERNELS if plan.share == "engines" else ():
             setattr(_cpu_ops, function.__name__, function)
-        extra = {"orbitkv.share": plan.share}
+        extra = {"orbitkv.share": plan.share, "orbitkv.layerwise_loads": plan.overlaps}
         if plan.overlaps:
             layer_loads.divide_layers()
-            extra |= layer_loads.OPTION
         connector = connector_config(socket, **extra)
         with small_cache(plan.cache_requests):
             super().__init__({**options, "kv_transfer_config": connector})
@@ -71,20 +70,21 @@ class MarkingEngine(Driver):
 
     def _choose_paths(self, rng):
         """By chance instead of by the clock: which hits load in their step, or are recomputed."""
-        short_hits = self.scheduler.connector._scheduler._short_hits
-        short_hits._copy_cost = lambda load: rng.choice([0.3, 0.3, 0.3, 2])
-        short_hits.pause = lambda: None
-        short_hits._prefill_cost = lambda load: rng.choice([0.3, 2, 2, 2])
+        side = self.scheduler.connector._scheduler
+        layer_loads.copies_take(side, lambda: rng.choice([0.3, 0.3, 0.3, 2]))
+        starts = side._starts
+        starts.pause = lambda: None
+        starts._recompute_s = lambda load: rng.choice([0.3, 0.3, 2, 2]) * starts._budget_s
 
     def _disturb_layers(self, rng):
         """Requests run at any point of their loads, whose layers may be slow, late or lost."""
         side = self.scheduler.connector._scheduler
-        side._short_hits._copy_cost = lambda load: rng.choice([0.3, 2, 2])
+        layer_loads.copies_take(side, lambda: rng.choice([0.3, 2, 2]))
         side._times.first_prefill_s = lambda tokens: 0
-        pass_loads.PassLoad.fits_under_its_pass = lambda load, now_s: rng.random() < 0.5
+        loads.Load.fits_under_its_pass = lambda load, now_s: rng.random() < 0.5
 
         def delay_or_fail(slots):
-            late_s = 0.05 + side._short_hits.patience_s
+            late_s = 0.05 + side._starts.patience_s
             time.sleep(rng.choices([0, 0.03, late_s], [10, 10, 1])[0])
             return rng.random() > 0.05
 

@@ -9,6 +9,7 @@ from unittest import mock
 
 from engines import tokens
 from kvharness import wait_for
+from layer_loads import copies_take
 from vllm import SamplingParams
 from vllm.distributed.kv_transfer import get_kv_transfer_group
 from vllm_driver import halve_next_load
@@ -33,15 +34,18 @@ def freeze(manager):
     wait_for(lambda: "T (stopped)" in status.read_text(), "the manager to stop")
 
 
+def all_loads():
+    return get_kv_transfer_group()._worker.loads._loads
+
+
 def late_loads():
-    loads = get_kv_transfer_group()._worker._pass_loads._loads.values()
-    return [load for load in loads if load.is_late]
+    return [load for load in all_loads() if load.is_late and not load.is_reported]
 
 
 def allow_any_copy(engine):
     """A loaded machine must not make a copy late, or too long for its step."""
-    short_hits = engine.side._short_hits
-    short_hits._copy_cost, short_hits._options.timeout_s = lambda load: 0, 1000
+    copies_take(engine.side, lambda: 0)
+    engine.side._options.timeout_s = 1000
 
 
 def steps_of_a_hit(engine):
@@ -64,7 +68,7 @@ def burst(engine):
     allow_any_copy(engine)
     prompts = [tokens(n, 65) for n in range(5)]
     engine.leave_to_manager(prompts)
-    engine.side._short_hits._copy_cost = lambda load: 0.3
+    copies_take(engine.side, lambda: 0.3)
     for prompt in prompts:
         engine.add(prompt, 4)
     engine.answer_together()
@@ -86,7 +90,7 @@ def failure(engine, fault, then, next_step, hidden=False):
     if fault == "half":
         halve_next_load(None, hidden)
     else:
-        engine.side._short_hits._options.timeout_s = 0
+        engine.side._options.timeout_s = 0
         freeze(engine.manager)
     schedule, steps = engine.scheduler.schedule, []
 
@@ -214,12 +218,12 @@ def stalled_manager(engine):
     """Returns how many copies the batch has waited for in vain, of three that were answered."""
     prompts = [tokens(n, 129) for n in range(3)]
     engine.leave_to_manager(prompts)
-    engine.side._short_hits._copy_cost = lambda load: 1
+    copies_take(engine.side, lambda: 1)
     for prompt in prompts:
         engine.add(prompt, 2)
     engine.answer_together()
     engine.side._loads._admission.admit_load = lambda request: False  # One copy for each step.
-    engine.side._short_hits._options.timeout_s = 0
+    engine.side._options.timeout_s = 0
     freeze(engine.manager)
     for _ in range(6):
         engine.step()

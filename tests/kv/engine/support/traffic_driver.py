@@ -3,6 +3,7 @@
 import contextlib
 import gc
 import itertools
+import math
 import os
 import pkgutil
 import random
@@ -107,7 +108,7 @@ class Engine(Driver):
 
     def load_asynchronously(self):
         """As a dense model does with hits that are too long for their step."""
-        self.side._short_hits._may_copy = False
+        self.side._starts._paused_until_s = math.inf
 
     def loaded_bytes(self):
         return self.manager.metric("orbitkv_load_bytes_total")
@@ -188,23 +189,15 @@ class Engine(Driver):
     @contextlib.contextmanager
     def failing(self, failures):
         """So many loads report that they have copied nothing. Yields a list of all loads."""
-        worker, loads = get_kv_transfer_group()._worker, []
-        finish, wait_for_stage = worker._finish, worker._pass_loads._wait
+        own, loads = get_kv_transfer_group()._worker.loads, []
+        end_stage = own._end_stage
 
-        def count_or_fail(blocks):
-            loads.append(blocks)
-            return blocks if len(loads) > failures else 0
+        def end_or_fail(load, blocks, began_s):
+            if load not in loads:
+                loads.append(load)
+            end_stage(load, blocks if loads.index(load) >= failures else 0, began_s)
 
-        def finish_or_fail(kind, *args):
-            blocks = finish(kind, *args)
-            return count_or_fail(blocks) if kind == "load" else blocks
-
-        with (
-            mock.patch.object(worker, "_finish", finish_or_fail),
-            mock.patch.object(
-                worker._pass_loads, "_wait", lambda copy: count_or_fail(wait_for_stage(copy))
-            ),
-        ):
+        with mock.patch.object(own, "_end_stage", end_or_fail):
             yield loads
 
     def failing_loads(self, failures):

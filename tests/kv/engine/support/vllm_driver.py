@@ -39,18 +39,16 @@ def halve_next_load(vllm_worker, hidden=False):
     if vllm_worker and vllm_worker.rank < vllm_worker.parallel_config.world_size - 1:
         return
     connector = get_kv_transfer_group()
-    worker = getattr(connector, "sub_connectors", [connector])[-1]._worker
-    start = worker._copy
+    copier = getattr(connector, "sub_connectors", [connector])[-1]._worker._copier
+    start = copier.load
 
-    def copy_half(kind, host, group, hashes, ids, slots):
-        if kind != "load":
-            return start(kind, host, group, hashes, ids, slots)
-        del worker._copy
+    def copy_half(group, hashes, ids, *rest):
+        del copier.load
         half = len(ids) // 2
-        copy = start(kind, host, group, hashes.cut(0, half), ids[:half], slots)
+        copy = start(group, hashes.cut(0, half), ids[:half], *rest)
         return copy._replace(blocks=len(ids), block_bytes=0 if hidden else copy.block_bytes)
 
-    worker._copy = copy_half
+    copier.load = copy_half
 
 
 class Driver(Training):
@@ -188,11 +186,11 @@ class Driver(Training):
         """
         from vllm.distributed.kv_transfer import get_kv_transfer_group
 
-        worker = get_kv_transfer_group()._worker
-        wait = worker._wait
-        worker._wait = lambda operation: time.sleep(pass_s / 5) or wait(operation)
+        copier = get_kv_transfer_group()._worker._copier
+        wait = copier.wait
+        copier.wait = lambda copy: time.sleep(pass_s / 5) or wait(copy)
         scheduler = self.engine.engine_core.engine_core.scheduler
-        scheduler.connector._scheduler._short_hits._may_copy = False
+        scheduler.connector._scheduler._starts._paused_until_s = float("inf")
         self.add([1, 2, 3], 20)
         while not any("tokens" in result for result in self.results.values()):
             self.step()
@@ -206,7 +204,7 @@ class Driver(Training):
         while len(scheduler.running) == 1:
             self.step()
         hook.remove()
-        del worker._wait
+        del copier.wait
         return scheduler.current_step - first_step - 1
 
     def groups(self):
@@ -229,29 +227,29 @@ class Driver(Training):
         import torch
         from vllm.distributed.kv_transfer import get_kv_transfer_group
 
-        worker = get_kv_transfer_group()._worker
-        start, wait, block_ids = worker._copy, worker._wait, {}
+        copier = get_kv_transfer_group()._worker._copier
+        start, wait, block_ids = copier.load, copier.wait, {}
 
-        def note_blocks(kind, host, number, hashes, ids, slots):
-            copy = start(kind, host, number, hashes, ids, slots)
-            if kind == "load" and number == group:
-                del worker._copy
+        def note_blocks(number, hashes, ids, slots, at_once):
+            copy = start(number, hashes, ids, slots, at_once)
+            if number == group:
+                del copier.load
                 block_ids[id(copy)] = ids, slots
             return copy
 
         def wait_then_zero(copy):
             done = wait(copy)
             if id(copy) in block_ids:
-                del worker._wait
+                del copier.wait
                 ids, slots = block_ids.pop(id(copy))
-                layers = list(worker._slots._tensors.values())[worker._slots._span(group, slots)]
-                shape = (worker._slots._cache_config.num_blocks, -1)
+                layers = list(copier.slots._tensors.values())[copier.slots._span(group, slots)]
+                shape = (copier.slots._cache_config.num_blocks, -1)
                 with torch.inference_mode():
                     for layer in layers:
                         layer.unflatten(0, shape)[ids] = 0
             return done
 
-        worker._copy, worker._wait = note_blocks, wait_then_zero
+        copier.load, copier.wait = note_blocks, wait_then_zero
 
     def halve_next_load_of_last_rank(self):
         self.llm.collective_rpc(halve_next_load)
