@@ -69,18 +69,20 @@ class RequestLine:
     wait_s: float = 0  # in lookups and loads
     stop: Stop | Reason = Stop.CANCELLED
 
+    def fields(self) -> dict[str, int | float | str]:
+        return {
+            "id": _as_word(self.request_id),
+            "prompt_tokens": self.prompt_tokens,
+            "engine_hit": self.engine_hit,
+            "loaded": self.loaded,
+            **{tier: self._tokens_from(source) for source, tier in _TIERS.items()},
+            "wait_ms": round(1000.0 * self.wait_s, 1),
+            "stop": self.stop.name.lower(),
+        }
+
     def log(self, logger: logging.Logger) -> None:
-        logger.debug(
-            "OrbitKV request id=%s prompt_tokens=%d engine_hit=%d loaded=%d %s wait_ms=%.1f "
-            "stop=%s",
-            _as_word(self.request_id),
-            self.prompt_tokens,
-            self.engine_hit,
-            self.loaded,
-            " ".join(f"{tier}={self._tokens_from(source)}" for source, tier in _TIERS.items()),
-            1000 * self.wait_s,
-            self.stop.name.lower(),
-        )
+        words = (f"{name}={value}" for name, value in self.fields().items())
+        logger.debug("OrbitKV request %s", " ".join(words))
 
     def _tokens_from(self, source: Source) -> int:
         whole, rest = divmod(self.loaded, self.block_tokens)

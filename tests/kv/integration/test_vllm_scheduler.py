@@ -61,6 +61,7 @@ def test_an_abort_at_any_step_and_in_any_order_of_the_hooks_frees_the_pool(sched
     hooks = [lambda: side.remove("r"), lambda: side.update(loaded)]
     request = SimpleNamespace(request_id="r", num_tokens=BLOCKS * TOKENS + 1)
     request.mm_features = request.lora_request = None
+    request.num_prompt_tokens = request.num_tokens
 
     def leased():
         assert wait_for(lambda: side.match(request, 0), "the query") == BLOCKS * TOKENS

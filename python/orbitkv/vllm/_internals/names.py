@@ -385,7 +385,7 @@ RACES = Speedup(
             connector_prefix_cache_stats@36- running@36- schedule@36-
         """,
         "vllm.v1.metrics.stats:PrefillStats": """
-            num_external_cached_tokens@36- num_local_cached_tokens@36- num_prompt_tokens@36- set@36-
+            num_local_cached_tokens@36- num_prompt_tokens@36- set@36-
         """,
         "vllm.v1.metrics.stats:PrefixCacheStats": "record@36- requests@36-",
         "vllm.v1.request:Request": "prefill_stats@36-",
@@ -437,6 +437,13 @@ HEALTH_PROBES = Speedup(
     {"vllm.v1.engine.core:EngineCoreProc": "_probe_forward@35-"},
     "a health probe after a collective_rpc may end the sharing of blocks",
 )
+TRACES = Speedup(
+    {
+        "vllm.tracing": "extract_trace_context instrument_manual",
+        "vllm.v1.request:Request": "trace_headers",
+    },
+    "a request's trace lacks its hit",
+)
 # Those of every connector.
 SPEEDUPS = (
     HEALTH_PROBES,
@@ -450,4 +457,5 @@ SPEEDUPS = (
     RACES,
     REPEATED_HEADS,
     DESCRIPTORS,
+    TRACES,
 )

@@ -65,16 +65,14 @@ class PrefillControl:
                 self._requeued.remove(request)
                 request.num_preemptions -= 1
 
-    def add_cached_tokens(self, request: Any, tokens: int) -> None:
-        """To those that its client is told, until its first token. They may be negative.
+    def set_loaded_tokens(self, request: Any, tokens: int) -> None:
+        """Those that its client is told, until its first token.
 
-        vLLM ends the engine if a count is negative or exceeds the prompt, whose last token is
-        always computed.
+        vLLM ends the engine if the count exceeds the prompt, whose last token is always computed.
         """
         if stats := request.prefill_stats:
             most = stats.num_prompt_tokens - 1 - stats.num_local_cached_tokens
-            external = max(min(stats.num_external_cached_tokens + tokens, most), 0)
-            stats.set(stats.num_prompt_tokens, stats.num_local_cached_tokens, external)
+            stats.set(stats.num_prompt_tokens, stats.num_local_cached_tokens, min(tokens, most))
 
     def count_load(self, tokens_by_source: Mapping[int, int]) -> None:
         """Adds the load of a requeued request to vLLM's hits."""

@@ -7,39 +7,25 @@ search or load keeps its slot. Both have their own timeouts.
 
 from __future__ import annotations
 
-from .request import State, TrackedRequest
+from .request import Queue, State, TrackedRequest
 
 
 class AdapterSlots:
     """Reserves nothing if `count` is None."""
 
-    def __init__(self, count: int | None) -> None:
-        self._count = count
-        self._running: set[TrackedRequest] = set()
-        self._loading: set[TrackedRequest] = set()
+    def __init__(self, queue: Queue, count: int | None) -> None:
+        self._queue, self._count = queue, count
         self._claimed: set[int] = set()  # by the requests that vLLM has asked about in this step
-
-    def follow(self, request: TrackedRequest) -> None:
-        """The request has entered another state."""
-        if not request.prompt.model.adapter:
-            return
-        self._running.discard(request)
-        self._loading.discard(request)
-        if request.state is State.RUNNING:
-            self._running.add(request)
-        elif request.state in (State.LOADING, State.LOAD_ENDED):
-            self._loading.add(request)
 
     def claim(self, request: TrackedRequest) -> bool:
         """Whether other requests leave a slot for its adapter. It keeps that for this step."""
         adapter = request.prompt.model.adapter
         if self._count is None or not adapter or adapter in self._claimed:
             return True
-        running = {each.prompt.model.adapter for each in self._running}
+        running = {each.prompt.model.adapter for each in self._queue[State.RUNNING]} - {0}
         # Without a hit, these would be running. Only a higher priority takes their slots.
-        priority = request.rank[0]
-        loading = {each.prompt.model.adapter for each in self._loading if each.rank[0] <= priority}
-        reserved = (self._claimed | loading) - running
+        loaders = (each for each in self._queue.loaders() if each.rank[0] <= request.rank[0])
+        reserved = (self._claimed | {each.prompt.model.adapter for each in loaders}) - running - {0}
         # vLLM asks only if it has one. We count a request that awaits more input as running.
         free = max(self._count - len(running), 1)
         if adapter not in running | reserved and len(reserved) >= free:

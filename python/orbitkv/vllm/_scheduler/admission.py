@@ -12,11 +12,9 @@ loads from the pool. If the request proves slow, they go ahead.
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
 from .batching import StepSize
 from .lookahead import Lookahead
-from .request import State, TrackedRequest
+from .request import Queue, State, TrackedRequest
 
 # Beyond the free places. With these, the next place that is freed does not stand empty.
 _SPARE_LOADS = 2
@@ -27,53 +25,26 @@ _EARLY_SEARCHES = 8
 _RESERVED_STEPS = 8
 
 
-class _Load(NamedTuple):
-    first_step: int
-    tokens_to_compute: int  # afterwards
-    from_pool: bool
-
-
 class Admission:
     """Without a `step_size`, only the `lookahead` holds requests back."""
 
-    def __init__(self, step_size: StepSize | None, lookahead: Lookahead) -> None:
-        self._step_size, self._lookahead = step_size, lookahead
-        self._waiting: set[TrackedRequest] = set()  # vLLM has given them no blocks yet
-        self._has_backlog = False  # whether the last step left any of them
-        self._running: set[TrackedRequest] = set()
-        self._loads: dict[TrackedRequest, _Load] = {}
-        self._step = 0
+    def __init__(self, queue: Queue, step_size: StepSize | None, lookahead: Lookahead) -> None:
+        self._queue, self._step_size, self._lookahead = queue, step_size, lookahead
+        self._has_backlog = False  # whether the last step left any request without blocks
         self._reserved_places = 0  # by the requests that vLLM has passed over in this step
         self._has_passed_over = False  # in this step, a request that may soon have a hit
-
-    @property
-    def has_running_requests(self) -> bool:
-        return bool(self._running)
-
-    def follow(self, request: TrackedRequest) -> None:
-        """The request has arrived, or entered another state."""
-        self._waiting.discard(request)
-        self._running.discard(request)
-        self._loads.pop(request, None)
-        if request.state in (State.QUEUED, State.SEARCHING, State.ANSWERED):
-            self._waiting.add(request)
-        elif request.is_in_batch:
-            self._running.add(request)
-        elif request.state is State.LOADING:
-            rest = request.prompt.request.num_tokens - request.load.stop
-            self._loads[request] = _Load(self._step, rest, request.is_hit_in_pool)
 
     def end_step(self) -> None:
         self._reserved_places = 0
         self._has_passed_over = False
-        self._has_backlog = bool(self._waiting)
-        self._step += 1
+        self._has_backlog = self._queue.count_waiting() > 0
 
     def may_search_on_arrival(self) -> bool:
         """Only a few requests may, about which vLLM will probably ask in its next step."""
-        if self._step_size is None or self._has_backlog or len(self._waiting) > _EARLY_SEARCHES:
+        waiting = self._queue.count_waiting()
+        if self._step_size is None or self._has_backlog or waiting > _EARLY_SEARCHES:
             return False
-        taken = len(self._running) + len(self._loads) + len(self._waiting)
+        taken = len(self._queue[State.RUNNING]) + len(self._queue[State.LOADING]) + waiting
         return taken <= self._step_size.requests and self._lookahead.has_room_on_arrival()
 
     def may_search(self) -> bool:
@@ -107,11 +78,8 @@ class Admission:
         """Whether a request that awaits no load may run now. If not, it reserves the next place."""
         if self._step_size is None:
             return True
-        ahead = [
-            load
-            for loader, load in self._loads.items()
-            if loader.rank < request.rank and not self._is_slow(load)
-        ]
+        loads = self._queue.waiting_for_loads()
+        ahead = [load for load in loads if load.rank < request.rank and not self._is_slow(load)]
         has_place = self._open_places(self._step_size) > len(ahead)
         if has_place and not self._gives_way(request, cached, ahead, self._step_size):
             return True
@@ -119,12 +87,12 @@ class Admission:
         return False
 
     def _gives_way(
-        self, miss: TrackedRequest, cached: int, loads: list[_Load], size: StepSize
+        self, miss: TrackedRequest, cached: int, loads: list[TrackedRequest], size: StepSize
     ) -> bool:
         """A long miss takes all tokens of each step, so an earlier hit would wait for its end."""
         if miss.prompt.request.num_tokens - cached <= size.tokens:
             return False
-        if not self._has_passed_over and not any(load.from_pool for load in loads):
+        if not self._has_passed_over and not any(load.is_hit_in_pool for load in loads):
             return False
         miss.yielded_steps += 1
         return miss.yielded_steps <= _RESERVED_STEPS
@@ -133,29 +101,29 @@ class Admission:
         """The same for the start of a load. Behind slow loads, it reserves nothing."""
         if self._step_size is None:
             return True
-        ahead = list(self._loads.values())
+        ahead = self._queue.waiting_for_loads()
         if request.is_hit_in_pool:  # A slow disk or peer must not hold it up.
-            ahead = [load for load in ahead if load.from_pool or not self._is_slow(load)]
+            ahead = [load for load in ahead if load.is_hit_in_pool or not self._is_slow(load)]
         if self._has_room_after(ahead, self._step_size):
             return True
         self._hold_back(request, is_slow=bool(ahead) and self._is_slow(ahead[-1]))
         return False
 
-    def _has_room_after(self, loads: list[_Load], size: StepSize) -> bool:
+    def _has_room_after(self, loads: list[TrackedRequest], size: StepSize) -> bool:
         limit = self._open_places(size)
         if self._reserved_places == 0:  # Otherwise a spare load would overtake a request.
             limit += _SPARE_LOADS
         if len(loads) >= limit:
             return False
         # A step may run out of tokens long before it runs out of places.
-        tokens = sum(load.tokens_to_compute for load in loads)
+        tokens = sum(each.prompt.request.num_tokens - each.load.stop for each in loads)
         return len(loads) < _SPARE_LOADS or tokens < 2 * size.tokens
 
     def _open_places(self, size: StepSize) -> int:
         """Negative if more are reserved than are free."""
         # vLLM asks only if it has one. We count requests that another connector loads as running.
-        free = max(size.requests - len(self._running), 1)
+        free = max(size.requests - self._queue.count_in_batch(), 1)
         return free - self._reserved_places
 
-    def _is_slow(self, load: _Load) -> bool:
-        return self._step - load.first_step > _RESERVED_STEPS
+    def _is_slow(self, load: TrackedRequest) -> bool:
+        return self._queue.step - load.load_step > _RESERVED_STEPS

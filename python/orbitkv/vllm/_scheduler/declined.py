@@ -33,17 +33,16 @@ _EXPECTED = (
 class DeclinedTokens:
     def __init__(self, options: Options, may_save: bool, block_tokens: int) -> None:
         self._options, self._may_save, self._block_tokens = options, may_save, block_tokens
-        self._to_compute: dict[str, range] = {}  # of each admitted request's prompt
         self._counts: collections.Counter[tuple[str, Reason]] = collections.Counter()
         self._logged: set[Reason] = set()
 
-    def admit(self, request: TrackedRequest, cached: int, is_raced: bool) -> None:
-        """`cached` is vLLM's own hit together with what is being loaded."""
-        if request.id in self._to_compute:
+    def admit(self, request: TrackedRequest) -> None:
+        if request.outcome.to_compute is not None:
             return
-        self._to_compute[request.id] = range(cached, request.prompt.request.num_tokens)
+        cached = request.load.stop
+        request.outcome.to_compute = range(cached, request.prompt.request.num_tokens)
         for reason, tokens in declined_loads(self._options, request, cached):
-            if not (is_raced and reason is Reason.SLOW_SOURCE):
+            if not (request.is_racing and reason is Reason.SLOW_SOURCE):
                 self._count("load", reason, tokens)
 
     def count_raced(self, tokens: int) -> None:
@@ -51,7 +50,7 @@ class DeclinedTokens:
         self._count("load", Reason.SLOW_SOURCE, tokens)
 
     def finish(self, request: TrackedRequest) -> None:
-        computed = self._to_compute.pop(request.id, None)
+        computed = request.outcome.to_compute
         if computed is None or request.prompt.has_failed_check:  # That has its own warning.
             return
         prompt, rules = request.prompt, request.prompt.rules

@@ -22,12 +22,12 @@ from .batching import Batching
 from .handoffs import Handoffs
 from .lookahead import Lookahead
 from .managers import Managers
+from .outcomes import Outcomes
 from .own_hits import OwnHits
 from .prefetches import Prefetches
 from .prompt import Prompt
 from .rechecks import Rechecks
-from .request import State, TrackedRequest
-from .request_log import RequestLog
+from .request import Queue, State, TrackedRequest
 from .routers import Routers
 from .search import NO_HANDOFF, Hit, Search
 from .shared_loads import SharedLoads
@@ -52,35 +52,31 @@ class Loads:
         routers: Routers,
         slow_hits: SlowHits,
         starts: Starts,
+        outcomes: Outcomes,
         record: Callable[[float, bool], None],
     ) -> None:
         self._options, self._managers, self._record = options, managers, record
         self._handoffs, self._routers, self._slow_hits = handoffs, routers, slow_hits
-        self._starts = starts
+        self._starts, self._outcomes = starts, outcomes
+        self.queue = queue = Queue()
         self._open_searches: set[Search] = set()
         self._new_searchers: list[TrackedRequest] = []  # since the last step
-        self._lookahead = Lookahead(batching)
-        self._admission = Admission(batching.step_size, self._lookahead)
-        self._adapter_slots = AdapterSlots(batching.adapter_slots)
-        self._rechecks = Rechecks(managers, options.query_timeout_s)
+        self._lookahead = Lookahead(queue, batching)
+        self._admission = Admission(queue, batching.step_size, self._lookahead)
+        self._adapter_slots = AdapterSlots(queue, batching.adapter_slots)
+        self._rechecks = Rechecks(queue, managers, options.query_timeout_s)
         self._shares_loads = batching.caches_prefixes
-        self._shared_loads = SharedLoads(options.query_timeout_s)
+        self._shared_loads = SharedLoads(queue, options.query_timeout_s)
         self._prefetches = Prefetches(
             managers, batching, options.query_timeout_s, self._wanted_tokens
         )
         self._batching = batching
         self._own_hits = OwnHits(managers)
-        self._request_log = RequestLog(options)
         self._transfers: dict[str, Transfer] = {}  # for the next plan, by request id
         self._log = RateLimitedLog()
 
-    @property
-    def has_running_requests(self) -> bool:
-        return self._admission.has_running_requests
-
     def add(self, request: TrackedRequest, stand_back: bool) -> None:
-        self._request_log.add(request)
-        self._admission.follow(request)
+        self.queue.enter(request, State.QUEUED)
         self._handoffs.add(request)
         # The blocks of a handoff are pinned at their source, and may not all be saved yet.
         if stand_back or not self._options.is_consumer or request.announcement is not None:
@@ -271,7 +267,8 @@ class Loads:
         if request.own_hit and self._options.is_producer:
             self._own_hits.ask(request)
         request.hit = None
-        self._request_log.begin_search(request)
+        request.outcome.begin_wait("lookup")
+        request.outcome.search_has_failed = False
         request.search = Search(
             self._managers.ask_urgently,
             request.prompt,
@@ -311,7 +308,7 @@ class Loads:
         except Error as error:
             self._log.warn("a query failed, so the prefix is computed: %s", error)
             hit, failed = _nothing_after(search.tokens.start), True
-            self._request_log.fail_search(request)
+            request.outcome.search_has_failed = True
         self._record(time.monotonic() - search.started_s, failed)
         if not self._is_worth_loading(request, hit.tokens - hit.start):
             self._release_leases(request)
@@ -336,7 +333,7 @@ class Loads:
     ) -> Transfer | None:
         """vLLM has given the request blocks, and expects these tokens to be loaded into them."""
         request.prompt.lookup.found_tokens = range(0)
-        is_tail = self._slow_hits.races.has_joined(request)  # Its other tokens have been counted.
+        is_tail = request.is_racing and request.has_raced  # Its other tokens have been counted.
         if request.search and request.hit:
             request.prompt.lookup.found_tokens = range(request.hit.start, request.hit.tokens)
             end = min(request.search.tokens.stop, request.prompt.request.num_tokens - 1)
@@ -344,10 +341,8 @@ class Loads:
             usable = self._usable_hit(request).tokens - request.own_hit
             wanted = usable if is_tail else wanted - request.skipped_tokens
             self._managers.local.cache.count_prompt(wanted, usable)
-        request.load = tokens
-        if is_tail:
-            self._request_log.add_tail(request)
-        self._request_log.admit(request)
+        request.load, request.load_step = tokens, self.queue.step
+        self._outcomes.admit(request)
         self._starts.admit(request)
         if not tokens:
             self.run(request)
@@ -370,6 +365,7 @@ class Loads:
         self._starts.end_step()
         self._adapter_slots.end_step()
         self._lookahead.end_step()
+        self.queue.step += 1
         self.poll()
         self._new_searchers.clear()
         self._rechecks.ask()
@@ -388,8 +384,7 @@ class Loads:
     def join_batch(self, request: TrackedRequest) -> None:
         """vLLM runs it, while its load goes on and keeps its leases."""
         request.start = Start.AT_ONCE
-        self._admission.follow(request)
-        self._request_log.join_batch(request)
+        request.outcome.end_wait()
 
     def fail_in_step(self, request: TrackedRequest) -> None:
         """vLLM has preempted the request. The copy may only have been late, so it loads again."""
@@ -419,48 +414,30 @@ class Loads:
 
     def remove(self, request: TrackedRequest) -> None:
         """A load that is under way still ends and is reported: vLLM keeps its blocks until then."""
-        self._request_log.finish(request)
-        if request.is_in_batch or request.before_race:  # It may end in the very step of its load.
-            self._count_prefill(request)
+        self._outcomes.finish(request)
         if request.load:
             self._handoffs.release(request)
         else:  # The client's next try may still want the handoff.
             self._handoffs.remove_reader(request)
         self._enter(request, State.ENDED)
 
-    def _count_prefill(self, request: TrackedRequest) -> None:
-        if not request.is_counted:
-            request.is_counted = True
-            prompt_tokens = request.prompt.request.num_prompt_tokens
-            own_hit, loaded = request.before_race or (request.own_hit, request.loaded_tokens)
-            if request.before_race and request.has_raced:
-                loaded += request.new_after_race(request.loaded_tokens)
-            self._managers.local.cache.count_prefill(prompt_tokens, own_hit, loaded)
-
     def _enter(self, request: TrackedRequest, state: State) -> None:
-        request.state = state
+        self.queue.enter(request, state)
         if state not in (State.SEARCHING, State.ANSWERED, State.LOADING):
             self._end_search(request)
             request.load_number = None
         if state is State.QUEUED:
             request.prompt.lookup.stored_tokens = 0
         if state is State.RUNNING:
-            if request in self._slow_hits.races and not request.has_raced:
-                request.before_race = request.own_hit, request.loaded_tokens
-            else:
-                self._count_prefill(request)
             request.shrinks = request.slow_steps = request.yielded_steps = 0
             request.shared_load_deadline_s = None
             request.rechecked.clear()
             request.repeats_load = request.has_skipped_gap = False
-        self._admission.follow(request)
-        self._adapter_slots.follow(request)
+        request.awaited_loader = None
         self._lookahead.follow(request)
-        self._rechecks.follow(request)
-        self._shared_loads.follow(request)
         self._prefetches.follow(request)
+        self._outcomes.follow(request)
         self._slow_hits.races.follow(request)
-        self._request_log.follow(request)
         if (stored := self._own_hits.follow(request)) is not None:
             request.prompt.lookup.stored_tokens = stored
 

@@ -8,7 +8,7 @@ counted apart, so that a slow disk or peer does not stop the queue at once.
 from __future__ import annotations
 
 from .batching import Batching
-from .request import State, TrackedRequest
+from .request import Queue, State, TrackedRequest
 
 # So many may wait with a search, whatever their size. Freed blocks then do not stand empty.
 _MIN_NEXT, _MIN_SLOW = 2, 4
@@ -42,9 +42,8 @@ class _Tally:
 
 
 class Lookahead:
-    def __init__(self, batching: Batching) -> None:
-        self._batching = batching
-        self._step = 0
+    def __init__(self, queue: Queue, batching: Batching) -> None:
+        self._queue, self._batching = queue, batching
         # The requests that wait with a search, each with the step in which vLLM last asked.
         self._asked: dict[TrackedRequest, int] = {}
         self._all = _Tally()  # the same requests
@@ -59,7 +58,7 @@ class Lookahead:
     def follow(self, request: TrackedRequest) -> None:
         """The request has entered another state."""
         if request.search and request.state in (State.SEARCHING, State.ANSWERED):
-            self._asked.setdefault(request, self._step - 1)
+            self._asked.setdefault(request, self._queue.step - 1)
             self._all.add(request)
             return
         self._asked.pop(request, None)
@@ -68,7 +67,7 @@ class Lookahead:
 
     def note_question(self, request: TrackedRequest) -> None:
         if request in self._asked:
-            self._asked[request] = self._step
+            self._asked[request] = self._queue.step
 
     def note_refusal(self) -> None:
         """vLLM has asked about a request that may not search."""
@@ -96,12 +95,14 @@ class Lookahead:
 
     def newly_unasked(self) -> list[TrackedRequest]:
         """vLLM has stopped before these in this step, but not for long."""
-        first = self._step - _UNASKED_STEPS
-        return [request for request, step in self._asked.items() if first <= step < self._step]
+        first = self._queue.step - _UNASKED_STEPS
+        return [
+            request for request, step in self._asked.items() if first <= step < self._queue.step
+        ]
 
     def fallen_back(self) -> list[TrackedRequest]:
         """These must end their searches, because other requests have taken their room."""
-        first = self._step - _UNASKED_STEPS
+        first = self._queue.step - _UNASKED_STEPS
         if min(self._asked.values(), default=first) >= first:
             return []
         ahead, free, found = _Tally(), self._batching.free_blocks(), []
@@ -115,4 +116,3 @@ class Lookahead:
     def end_step(self) -> None:
         self._next, self._slow = _Tally(), _Tally()
         self._refusals = self._skips = 0
-        self._step += 1

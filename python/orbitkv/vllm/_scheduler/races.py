@@ -56,15 +56,12 @@ class Races:
         if control:
             control.before_each_step(self._before_step)
 
-    def __contains__(self, request: TrackedRequest) -> bool:
-        return request.id in self._races
-
     def start(self, race: Race, wait_s: float, backlog_tokens: int) -> bool:
         """Whether it is worth its steps, and has begun. The source is busy for `wait_s`."""
         request, tokens = race.request, race.tokens
         if self._control is None or not _may_race(request) or len(self._races) == _MAX_RACES:
             return False
-        assert request not in self
+        assert not request.is_racing
         backlog_s = backlog_tokens * self._prefill_s(tokens) / len(tokens)
         race.meeting = self._meeting(race, tokens.start, backlog_s - wait_s)
         gain_s = min(
@@ -78,64 +75,50 @@ class Races:
         except Error:
             race.end_reads()
             return False
-        self._races[request.id] = race
+        self._races[request.id], request.is_racing = race, True
         self._control.set_clip(self._clip)
         self._poll()
         return True
 
-    # Events of a request.
-
-    def admit(
-        self, request: TrackedRequest, tokens_by_source: Callable[[int], dict[int, int]]
-    ) -> None:
-        """vLLM has given it blocks, and `request.load` is known.
-
-        `tokens_by_source` takes the number of the load's first tokens to leave out.
-        """
-        race, cached = self._races.get(request.id), request.load.stop
-        if race is None:
-            return
-        assert self._control is not None
-        if race.phase is Phase.WAITING:
-            race.phase = Phase.COMPUTING
-            race.uncached_tokens = len(range(max(cached, race.tokens.start), race.tokens.stop))
-        elif race.phase is Phase.JOINING:
-            race.phase = Phase.JOINED
-            loaded = range(request.load.start, min(cached, race.tokens.stop))
-            self._count(max(race.uncached_tokens - len(loaded), 0))
-            race.uncached_tokens = 0
-            if tail := request.new_after_race(len(request.load)):
-                self._control.count_load(tokens_by_source(len(request.load) - tail))
-            self.count_tail(request, len(request.load))
-
-    def count_tail(self, request: TrackedRequest, tokens: int) -> None:
-        """So many tokens after the head of a raced hit are loaded. A failure changes that."""
-        if self._control and request.has_raced:
-            tail = request.new_after_race(tokens)
-            self._control.add_cached_tokens(request.prompt.request, tail - request.tail_tokens)
-            request.tail_tokens = tail
-
-    def has_joined(self, request: TrackedRequest) -> bool:
-        race = self._races.get(request.id)
-        return race is not None and race.phase is Phase.JOINED
-
     def follow(self, request: TrackedRequest) -> None:
-        """The request has entered another state."""
-        race = self._races.get(request.id)
-        if race is None:
-            return
-        if request.state is State.ENDED:
+        """The request has entered another state, and its outcome has followed."""
+        if race := self._races.get(request.id):
+            self._advance(race, request.state)
+        if self._control and request.has_raced and request.state is not State.ENDED:
+            loaded = request.outcome.loaded
+            if (
+                request.state in (State.LOADING, State.LOAD_ENDED)
+                and not request.outcome.is_complete
+            ):
+                loaded += len(request.uncounted(len(request.load)))
+            self._control.set_loaded_tokens(request.prompt.request, loaded)
+
+    def _advance(self, race: Race, state: State) -> None:
+        load, is_admitted = race.request.load, state in (State.LOADING, State.RUNNING)
+        if state is State.ENDED or (state is State.QUEUED and race.phase is not Phase.JOINING):
             self._end(race)
-        elif race.phase is Phase.JOINING:
-            if request.state is not State.QUEUED:  # Its search has joined the read under way.
-                race.end_reads()
-        elif request.state is State.QUEUED:
-            self._end(race)
+        elif race.phase is Phase.WAITING and is_admitted:
+            race.phase = Phase.COMPUTING
+            race.uncached_tokens = len(range(max(load.stop, race.tokens.start), race.tokens.stop))
+        elif race.phase is Phase.JOINING and state is not State.QUEUED:
+            race.end_reads()  # Its search has joined the read under way.
+            if is_admitted:
+                self._join(race)
+
+    def _join(self, race: Race) -> None:
+        assert self._control is not None
+        request, race.phase = race.request, Phase.JOINED
+        loaded = range(request.load.start, min(request.load.stop, race.tokens.stop))
+        self._count(max(race.uncached_tokens - len(loaded), 0))
+        race.uncached_tokens = 0
+        if tail := request.uncounted(len(request.load)):
+            self._control.count_load(request.tokens_by_source(tail))
 
     def _end(self, race: Race) -> None:
         race.end_reads()
         self._count(race.uncached_tokens)
         del self._races[race.request.id]
+        race.request.is_racing = False
         self._poll()
         if not self._races and self._control:
             self._control.set_clip(None)
@@ -232,7 +215,7 @@ class Races:
     def _meeting(self, race: Race, computed: int, busy_s: float) -> int:
         """Where a prefill that begins after `busy_s` meets the reads."""
         low, high = computed, max(round(race.front), computed)
-        if race.request in self and not race.is_reading:
+        if race.request.is_racing and not race.is_reading:
             return high
         while low < high:
             middle = (low + high) // 2

@@ -15,7 +15,7 @@ from ..._client.errors import Error
 from .._common.hosts import Answer
 from .._common.messages import Question
 from .managers import Managers
-from .request import State, TrackedRequest
+from .request import Queue, State, TrackedRequest
 
 # (group, key)
 _Block = tuple[int, bytes]
@@ -25,28 +25,21 @@ _MAX_KEYS = 1024
 class Rechecks:
     """The searches report a manager's errors, so they are ignored here."""
 
-    def __init__(self, managers: Managers, timeout_s: float) -> None:
-        self._managers, self._timeout_s = managers, timeout_s
-        self._waiting: set[TrackedRequest] = set()
+    def __init__(self, queue: Queue, managers: Managers, timeout_s: float) -> None:
+        self._queue, self._managers, self._timeout_s = queue, managers, timeout_s
         self._answer: Answer | None = None
         self._askers: dict[_Block, list[TrackedRequest]] = {}  # of the open question
         self._deadline_s = 0.0
 
-    def follow(self, request: TrackedRequest) -> None:
-        """The request has entered another state."""
-        if request.state is State.ANSWERED and _may_grow(request):
-            self._waiting.add(request)
-            return
-        self._waiting.discard(request)
-        if not self._waiting:
-            self._close()
+    def _waiting(self) -> set[TrackedRequest]:
+        return set(filter(_may_grow, self._queue[State.ANSWERED]))
 
     def ask(self) -> None:
         """Call it at the end of each step."""
-        if self._answer is not None or not self._waiting:
+        if self._answer is not None or not self._queue[State.ANSWERED]:
             return
         self._askers = {}
-        for request in sorted(self._waiting, key=lambda each: each.rank):
+        for request in sorted(self._waiting(), key=lambda each: each.rank):
             for block in _missing_blocks(request):
                 if block not in request.rechecked and len(self._askers) < _MAX_KEYS:
                     self._askers.setdefault(block, []).append(request)
@@ -62,11 +55,14 @@ class Rechecks:
         """The requests that should search again."""
         if self._answer is None:
             return []
-        grown = set()
+        grown, waiting = set(), self._waiting()
+        if not waiting:
+            self._close()
+            return []
         for block, source in zip(sorted(self._askers), self._poll(self._answer), strict=False):
             if source == Source.MISS:
                 continue
-            for request in self._waiting.intersection(self._askers[block]):
+            for request in waiting.intersection(self._askers[block]):
                 request.rechecked.add(block)
                 grown.add(request)
         return sorted(grown, key=lambda each: each.rank)

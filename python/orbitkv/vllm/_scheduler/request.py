@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import enum
+import time
+from collections.abc import Collection
 from dataclasses import dataclass, field
 
+from ..._adapter.reasons import Reason
+from ..._adapter.request_line import RequestLine, Stop
 from ..._client.cache import Source
 from .._common.overlap import Start
 from .._common.request_params import always_loads
@@ -27,12 +31,42 @@ class State(enum.Enum):
 
 
 @dataclass(eq=False)
+class Outcome(RequestLine):
+    """What has served a request's prompt; see outcomes.py."""
+
+    start: Start = Start.AT_END
+    began_ns: int = field(default_factory=time.time_ns)
+    ended_ns: int | None = None  # when its latest load was added
+    waits_s: dict[str, float] = field(default_factory=lambda: {"lookup": 0.0, "load": 0.0})
+    to_compute: range | None = None  # of its prompt, when vLLM first admitted it
+    has_run: bool = False
+    is_complete: bool = False  # The manager has counted it, and it changes no more.
+    # Until it has run.
+    search_has_failed: bool = False  # the latest one
+    promised_tokens: int = 0  # where its longest load should have ended
+    next_stop: Stop | Reason = Stop.CANCELLED  # if its latest load succeeds
+    _wait: tuple[str, float] | None = None  # its kind and its beginning
+
+    def begin_wait(self, kind: str) -> None:
+        self.end_wait()
+        if not self.is_complete:
+            self._wait = kind, time.monotonic()
+
+    def end_wait(self) -> None:
+        if self._wait:
+            (kind, began_s), self._wait = self._wait, None
+            self.waits_s[kind] += time.monotonic() - began_s
+            self.wait_s = sum(self.waits_s.values())
+
+
+@dataclass(eq=False)
 class TrackedRequest:
     id: str
     prompt: Prompt
     rank: tuple[int, int]  # its priority and its number; vLLM serves the lowest first
     adapter_deadline_s: float  # for reading the files of its LoRA adapter
     announcement: Announcement | None  # of a prefill engine, until the handoff has ended
+    outcome: Outcome
     state: State = State.QUEUED
     pins_blocks: bool = False  # for a handoff or a retention, which name only whole ones
     own_hit: int = 0  # the tokens that vLLM had in its own cache when it last asked
@@ -41,14 +75,13 @@ class TrackedRequest:
     handoff: Handoff | None = None  # the wait for the announced blocks, from the first search on
     prefetched: Hit | None = None  # what was read into the pools while it was queued
     load: range = range(0)  # the tokens of its latest load
+    load_step: int = 0  # in which that began
     load_number: int | None = None  # while it is LOADING; see step_loads.py
     has_searched: bool = False
-    is_counted: bool = False  # The manager knows what served its prompt.
     start: Start = Start.AT_END  # of the latest answer
     delay_s: float = 0  # that this start causes for the batch
-    has_raced: bool = False  # It has computed the head of its hit; see races.py.
-    before_race: tuple[int, int] | None = None  # its own hit and its loaded tokens at that time
-    tail_tokens: int = 0  # loaded after that head, as far as its client will be told
+    is_racing: bool = False  # See races.py.
+    has_raced: bool = False  # It has computed the head of a raced hit.
     # These start over whenever it has run.
     shrinks: int = 0  # how often vLLM's own hit has shrunk below its search
     has_skipped_gap: bool = False  # a search has ended inside vLLM's own hit, and was repeated
@@ -56,12 +89,13 @@ class TrackedRequest:
     rechecked: set[tuple[int, bytes]] = field(default_factory=set)  # see rechecks.py
     slow_steps: int = 0  # in which vLLM passed it over; see admission.py
     yielded_steps: int = 0  # in which it gave way to earlier hits, likewise
+    awaited_loader: TrackedRequest | None = None  # see shared_loads.py
     shared_load_deadline_s: float | None = None  # for all its waits for the loads of others
 
-    def new_after_race(self, tokens: int) -> int:
-        """Of so many tokens of its latest load. If vLLM evicts the head, some are loaded twice."""
-        counted = sum(self.before_race or ())
-        return len(range(max(self.load.start, counted), self.load.start + tokens))
+    def uncounted(self, tokens: int) -> range:
+        """Of the first tokens of its latest load. If vLLM evicts a raced head, some come twice."""
+        counted = self.outcome.engine_hit + self.outcome.loaded
+        return range(max(self.load.start, counted), self.load.start + tokens)
 
     @property
     def always_loads(self) -> bool:
@@ -110,3 +144,43 @@ class TrackedRequest:
             first, end = prefetched.start // size, prefetched.seen_tokens // size
             sources[first:end] = prefetched.sources[: end - first]
         return bytes(sources[self.load.start // size :])
+
+    def tokens_by_source(self, tokens: range) -> dict[int, int]:
+        """Of these tokens of its latest load."""
+        size, first = self.source_block_tokens, self.load.start
+        sources = self.load_sources()[(tokens.start - first) // size :][: -(-len(tokens) // size)]
+        counts = {source: sources.count(source) * size for source in set(sources)}
+        if sources and len(tokens) % size:
+            counts[sources[-1]] -= size - len(tokens) % size
+        return counts
+
+
+class Queue:
+    """The requests in each state, in the order in which they have entered it."""
+
+    def __init__(self) -> None:
+        self.step = 0
+        self._by_state: dict[State, dict[TrackedRequest, None]] = {state: {} for state in State}
+
+    def __getitem__(self, state: State) -> Collection[TrackedRequest]:
+        return self._by_state[state]
+
+    def enter(self, request: TrackedRequest, state: State) -> None:
+        self._by_state[request.state].pop(request, None)
+        request.state = state
+        if state is not State.ENDED:
+            self._by_state[state][request] = None
+
+    def count_waiting(self) -> int:
+        """vLLM has given them no blocks yet."""
+        return sum(len(self[state]) for state in (State.QUEUED, State.SEARCHING, State.ANSWERED))
+
+    def count_in_batch(self) -> int:
+        return len(self[State.RUNNING]) + len(self[State.LOADING]) - len(self.waiting_for_loads())
+
+    def waiting_for_loads(self) -> list[TrackedRequest]:
+        return [request for request in self[State.LOADING] if not request.is_in_batch]
+
+    def loaders(self) -> list[TrackedRequest]:
+        """Those whose load has begun, and that are not yet RUNNING."""
+        return [*self[State.LOAD_ENDED], *self[State.LOADING]]

@@ -10,7 +10,7 @@ import time
 
 from .._internals.scheduling import keep_state_at
 from .prompt import Prompt
-from .request import State, TrackedRequest
+from .request import Queue, State, TrackedRequest
 
 
 def _hash_at(prompt: Prompt, tokens: int) -> bytes:
@@ -24,28 +24,18 @@ def _first_hash(prompt: Prompt, load: range) -> bytes:
 
 
 class SharedLoads:
-    def __init__(self, timeout_s: float) -> None:
-        self._timeout_s = timeout_s
-        # The requests with a load that have not run yet, by the hash of its first block.
-        self._loaders: dict[bytes, list[TrackedRequest]] = {}
-        self._first_hashes: dict[TrackedRequest, bytes] = {}
-        self._waiters: dict[TrackedRequest, set[TrackedRequest]] = {}  # by loader
-
-    def follow(self, request: TrackedRequest) -> None:
-        """The request has entered another state."""
-        if request.state is State.LOADING:
-            first = _first_hash(request.prompt, request.load)
-            self._first_hashes[request] = first
-            self._loaders.setdefault(first, []).append(request)
-        elif request.state is not State.LOAD_ENDED and request in self._first_hashes:
-            first = self._first_hashes.pop(request)
-            self._waiters.pop(request, None)
-            self._loaders[first].remove(request)
-            if not self._loaders[first]:
-                del self._loaders[first]
+    def __init__(self, queue: Queue, timeout_s: float) -> None:
+        self._queue, self._timeout_s = queue, timeout_s
 
     def waiters_of(self, loader: TrackedRequest) -> list[TrackedRequest]:
-        return [each for each in self._waiters.get(loader, ()) if each.state is State.ANSWERED]
+        if loader.state not in (State.LOADING, State.LOAD_ENDED):
+            return []
+        return [each for each in self._queue[State.ANSWERED] if each.awaited_loader is loader]
+
+    def _loaders_of(self, prompt: Prompt, tokens: range) -> list[TrackedRequest]:
+        """Those whose loads begin with the same block."""
+        first, loaders = _first_hash(prompt, tokens), self._queue.loaders()
+        return [each for each in loaders if _first_hash(each.prompt, each.load) == first]
 
     def is_second(self, request: TrackedRequest, tokens: range) -> bool:
         """Whether a load of the same whole blocks cannot be shared, because of its partial block.
@@ -57,7 +47,7 @@ class SharedLoads:
             return False
         rivals = [
             each
-            for each in self._loaders.get(_first_hash(prompt, tokens), ())
+            for each in self._loaders_of(prompt, tokens)
             if prompt.rules.floor(each.load.stop) == whole
             and _hash_at(each.prompt, whole) == _hash_at(prompt, whole)
         ]
@@ -66,11 +56,11 @@ class SharedLoads:
     def should_wait(self, request: TrackedRequest, tokens: range) -> bool:
         """Whether another load brings the first of the tokens that this request would load."""
         prompt = request.prompt
-        loaders = self._loaders.get(_first_hash(prompt, tokens), ())
+        loaders = self._loaders_of(prompt, tokens)
         loader = next((each for each in loaders if _supplies(each, prompt, tokens)), None)
         if loader is None:
             return False
-        self._waiters.setdefault(loader, set()).add(request)
+        request.awaited_loader = loader
         if prompt.rules.sparse:  # Otherwise vLLM would not cache the loaded windows and states.
             keep_state_at(loader.prompt.request, loader.load.stop)
         if request.shared_load_deadline_s is None:

@@ -35,9 +35,10 @@ from .handoffs import Handoffs
 from .loads import Loads
 from .lost_prefixes import LostPrefixes
 from .managers import Managers
+from .outcomes import Outcomes
 from .prompt import Model, Prompt
 from .races import Races
-from .request import State, TrackedRequest
+from .request import Outcome, State, TrackedRequest
 from .resume import junction, passed_partial_block, resume_point, retention
 from .routers import Routers
 from .save_planner import SavePlanner
@@ -124,10 +125,9 @@ class Scheduler:
         )
         self._slow_hits = slow_hits = SlowHits(options, managers, rule, times, self._races)
         self._starts = Starts(options, times, self._rules)
-        handoffs, routers = self._handoffs, self.routers
-        self._loads = Loads(
-            options, batching, managers, handoffs, routers, slow_hits, self._starts, record
-        )
+        outcomes = Outcomes(options, managers, self.declined)
+        parts = self._handoffs, self.routers, slow_hits, self._starts, outcomes
+        self._loads = Loads(options, batching, managers, *parts, record)
 
     def close(self) -> None:
         self._managers.local.cache.close()
@@ -147,7 +147,10 @@ class Scheduler:
         deadline_s = time.monotonic() + self._options.query_timeout_s
         priority = request.priority if self._batching.by_priority else 0
         rank = priority, next(self._arrivals)
-        tracked = TrackedRequest(request.request_id, prompt, rank, deadline_s, announcement)
+        outcome = Outcome(request.request_id, request.num_prompt_tokens)
+        tracked = TrackedRequest(
+            request.request_id, prompt, rank, deadline_s, announcement, outcome
+        )
         self._requests[tracked.id] = tracked
         self._loads.add(tracked, stand_back)
         for hint in self._retains.arrive(tracked.id, getattr(request, "kv_hints", None)):
@@ -196,8 +199,6 @@ class Scheduler:
         if request.state is State.LOADING and request.start is Start.IN_MID_COPY:
             self._loads.join_batch(request)
             return
-        if request.state is State.LOAD_ENDED:
-            self._races.count_tail(request, request.loaded_tokens)
         if request.state in (State.LOADING, State.LOAD_ENDED, State.RUNNING):
             self._loads.run(request)  # It goes on after a load, or after more input.
             return
@@ -218,27 +219,17 @@ class Scheduler:
         else:
             self._planner.admit_without_saves(prompt, load)
         self.routers.admit(prompt)
-        self.declined.admit(request, load.stop, is_raced=request in self._races)
-        request.load = load
-        if request.repeats_load:
-            self._races.count_tail(request, len(load))
-        self._races.admit(request, functools.partial(self.sources, request_id, len(load)))
         transfer = self._loads.admit(request, tables, load)
         if transfer and request.start in (Start.AT_ONCE, Start.IN_MID_COPY):
             transfer.start, transfer.costs = request.start, self._starts.costs_of_overlap(request)
             transfer.load_number = request.load_number = self._step_loads.add(request)
 
-    def sources(self, request_id: str, tokens: int, skipped: int = 0) -> dict[int, int]:
+    def sources(self, request_id: str, tokens: int) -> dict[int, int]:
         """How many of the tokens that are being loaded each Source has supplied."""
         request = self._requests.get(request_id)
-        if request is None or request.hit is None:
+        if request is None:
             return {}
-        size = request.source_block_tokens
-        sources = request.load_sources()[skipped // size : -(-tokens // size)]
-        counts = {source: sources.count(source) * size for source in set(sources)}
-        if tokens % size:
-            counts[sources[-1]] -= size - tokens % size
-        return counts
+        return request.tokens_by_source(range(request.load.start, request.load.start + tokens))
 
     def announce(self, request_id: str) -> Announcement | None:
         """What a decode engine can expect of this request's saves."""
@@ -257,7 +248,6 @@ class Scheduler:
             self._older_than_drop.remove(request_id)
             self._block_manager.evict_blocks(self._blocks_of(request_id))
         self._step_loads.leave(request_id)
-        self.declined.finish(request)
         self._handoffs.finish(request_id)
         for hint in self._retains.end(request_id):
             self._managers.send(retention(request, hint))
@@ -298,7 +288,7 @@ class Scheduler:
             if request_id in self._requests and not is_handled:
                 self._preempt(self._requests[request_id])
         self._requeued.clear()
-        plan.idle = not scheduled and not self._loads.has_running_requests
+        plan.idle = not scheduled and self._loads.queue.count_in_batch() == 0
         if self._writes:
             self._plan_saves(plan, step)
         self.routers.step(scheduled)
@@ -403,9 +393,7 @@ class Scheduler:
             self._starts.note_copies(ended.copies)
 
     def _fail_in_step(self, request: TrackedRequest) -> None:
-        if request.has_raced:  # vLLM would count the head that it has computed as a hit.
-            self._races.count_tail(request, 0)
-        else:
+        if not request.has_raced:  # vLLM would count the head that it has computed as a hit.
             count_hit_again(request.prompt.request)
         self._step_loads.leave(request.id)
         self._loads.fail_in_step(request)
