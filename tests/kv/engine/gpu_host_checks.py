@@ -244,7 +244,9 @@ def test_dense_random_traffic_reads_only_what_was_written(pair):
     print(counts)
     pair.audit()
     assert all(counts.values())
-    assert REHEARSAL or "overlaps loads" in pair.hosts["descriptors"].server.log()
+    log = pair.hosts["descriptors"].server.log()
+    assert REHEARSAL or "overlaps loads" in log
+    assert "during inference: _kernel" not in log  # vLLM's JIT monitor
 
 
 def settled_prompt(host):
@@ -328,12 +330,12 @@ RECURRENT = {"enable_prefix_caching": True}
 NGRAM = {"method": "ngram", "num_speculative_tokens": 3, "prompt_lookup_max": 3}
 # The tiny model, and vLLM's options.
 KINDS = {
-    "ngram": ("qwen3", {"speculative_config": NGRAM}),
     "window": ("gemma3", {}),
     "mamba": ("nemotron_h", RECURRENT),
 }
 if not REHEARSAL:
     KINDS |= {
+        "ngram": ("qwen3", {"speculative_config": NGRAM}),
         "fp8": ("qwen3", {"kv_cache_dtype": "fp8", "attention_backend": "TRITON_ATTN"}),
         "mla": ("dense_mla", {"attention_backend": "TRITON_MLA"}),
         "linear": ("qwen3_5", {**RECURRENT, "gdn_prefill_backend": "triton"}),

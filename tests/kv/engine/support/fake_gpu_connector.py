@@ -57,7 +57,7 @@ class FakeGpuConnector(OrbitKVConnector):
 
     def wait_for_save(self):
         is_layerwise = self._plan.fresh and not self._plan.awaited
-        if self.checks_saves and is_layerwise and not self._cache_config.has_mamba_layers:
+        if self.checks_saves and is_layerwise and len(self._cache_config.kv_cache_groups) == 1:
             step = self._worker._step
             assert step.next_slot + 1 == len(step.written) > 1
             print("saved layer by layer", flush=True)

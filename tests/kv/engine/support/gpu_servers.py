@@ -55,6 +55,10 @@ def new_tokens(count, rng=random):
     return rng.choices(range(3, 1000), k=count)
 
 
+def has_room_for_the_table():
+    return bool(REHEARSAL) or Gpu(0).memory()[1] >= 135 << 30
+
+
 def large_shape():
     return "8b" if Gpu(0).memory()[1] >= 64 << 30 else "1b"
 
