@@ -423,6 +423,17 @@ static void mark_replaced(struct oc_objects *s, struct oc_batch *b, struct oc_wr
     mark(s, b, w, r);
 }
 
+/* Whether the loss of its tombstone would bring back no value. It has expired for every start, and
+ * what it has replaced has a mark. */
+static bool stays_expired(struct oc_objects *s, const struct oc_entry *old) {
+    struct oc_seglog *log = &s->log;
+
+    if (old == NULL || !oc_time_has_expired_durably(log, old->version, old->expires_at_s)) {
+        return false;
+    }
+    return old->version <= oc_n_get(&log->durable_version) || !atomic_load(&log->replaced.awaited);
+}
+
 /* With the shard's mutex. `old` is the entry that the index had, or NULL. */
 static void mark_write(struct oc_objects *s, struct oc_batch *b, struct oc_write *w, bool applied,
                        const struct oc_entry *old) {
@@ -437,7 +448,7 @@ static void mark_write(struct oc_objects *s, struct oc_batch *b, struct oc_write
             mark_unknown(s, b, w);
         }
     }
-    if (w->evicts || (w->is_delete && w->unconfirmed)) {
+    if ((w->evicts && !stays_expired(s, old)) || (w->is_delete && w->unconfirmed)) {
         oc_departed_add(&shard->unsynced_evictions, w->hash, w->seq,
                         oc_n_get(&s->log.durable_version));
     }

@@ -245,7 +245,9 @@ static int drop(struct oc_objects *s, struct oc_span key, const struct oc_entry 
         if (reason != OC_DROP_FLOORED) {
             oc_admit_remember(s, key, &now);
         }
-        oc_objects_note_silent(s, key);
+        if (reason != OC_DROP_EXPIRED) { /* no start would serve that record */
+            oc_objects_note_silent(s, key);
+        }
         oc_hot_forget(shard, key);
         oc_objects_account(s, key.len, &now, NULL);
     }

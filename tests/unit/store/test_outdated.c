@@ -216,6 +216,31 @@ static void test_refills_revive_no_expired_value_under_a_clock_that_is_behind(vo
     rig_done(&r);
 }
 
+/* From its second value on, a key leaves a tombstone when it expires. */
+static void test_refills_of_swept_keys_put_no_value_in_doubt(void **state) {
+    struct rig r;
+
+    (void)state;
+    open_with_old_values(&r);
+    for (int round = 0; round < 2; round++) {
+        put_many(&r, "page", 100, oc_objects_time_s(r.s) + 2);
+    }
+    (void)sync_and_rest(&r);
+    for (int round = 0; round < 3; round++) {
+        for (int ticks = 0; ticks < 4; ticks++) {
+            rig_pass_ms(&r, 1000);
+            oc_objects_tick(r.s);
+        }
+        assert_int_equal(rig_stats(&r).keys, 1000);
+        uint64_t updates = rig_stats(&r).mark_updates;
+
+        put_many(&r, "page", 100, oc_objects_time_s(r.s) + 2);
+        assert_int_equal(rig_stats(&r).mark_updates, updates);
+    }
+    assert_int_equal(reboot(&r).keys, 1100);
+    rig_done(&r);
+}
+
 static struct rig *synced_rig;
 
 static unsigned sync_ms;
@@ -705,6 +730,7 @@ int main(void) {
         cmocka_unit_test(test_hot_keys_do_not_keep_the_mark_of_a_burst),
         cmocka_unit_test(test_overwrites_of_unsynced_values_cost_no_older_one),
         cmocka_unit_test(test_refills_revive_no_expired_value_under_a_clock_that_is_behind),
+        cmocka_unit_test(test_refills_of_swept_keys_put_no_value_in_doubt),
         cmocka_unit_test(test_a_slow_disk_gives_few_keys_their_own_marks),
         cmocka_unit_test(test_one_slow_sync_puts_no_other_value_in_doubt),
         cmocka_unit_test(test_a_disk_that_stays_slow_delays_only_the_first_overwrites),
