@@ -150,6 +150,21 @@ def test_only_the_write_that_needs_an_fsync_waits_for_it(shimmed_node, tmp_path)
         assert (c.get("small"), c.get("large")) == (b"new", bytes(60_000))
 
 
+@pytest.mark.parametrize("count", [1000, 5000], ids=["by-records", "by-cut-off"])
+def test_a_flush_goes_on_after_its_deadline(shimmed_node, tmp_path, count):
+    stall = tmp_path / "stall"
+    n = shimmed_node([f'-DSTALL_WHILE="{stall}"'])
+    assert pipeline(n, "PUT", [f"k{i}" for i in range(count)], "v") == count
+    stall.touch()
+    try:
+        with socket.create_connection((n.host, n.http_port), timeout=60) as s:
+            s.sendall(b"DELETE /v1/objects?all=true HTTP/1.0\r\nGrpc-Timeout: 500m\r\n\r\n")
+            assert s.recv(4096).startswith(b"HTTP/1.1 504 ")
+    finally:
+        stall.unlink()
+    wait_for(lambda: n.metrics()["ocache_keys_total"] == 0, 60, "the end of the flush")
+
+
 def test_a_stop_waits_for_its_sync_beyond_the_drain_timeout(shimmed_node, tmp_path):
     stall = tmp_path / "stall"
     n = shimmed_node([f'-DSTALL_WHILE="{stall}"'], "-drain-timeout", "100ms")

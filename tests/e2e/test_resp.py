@@ -1041,17 +1041,33 @@ def test_unsupported_commands_are_counted_by_name_and_logged_once(new_node):
     assert sorted(re.findall(r"refused as unsupported: ([a-z|]+)", n.log())) == sorted(counts)
 
 
-def test_a_flush_of_many_keys_writes_no_record_for_each(new_node):
+@pytest.mark.parametrize(("flush", "database"), [("FLUSHALL", 0), ("FLUSHDB", 0), ("FLUSHDB", 1)])
+def test_a_flush_of_many_keys_writes_no_record_for_each(new_node, flush, database):
     n = new_node("-listen-resp", "127.0.0.1:0")
     with Conn(n.resp_port) as c:
+        assert c("SELECT", database) == "OK"
         c.pipeline(
             [("SET", "large", bytes(300_000)), *(("SET", f"k{i}", "v") for i in range(5000))]
         )
         before = n.metrics()["ocache_log_appended_records_total"]
-        assert c("FLUSHALL") == "OK"
+        assert c(flush) == "OK"
         assert n.metrics()["ocache_log_appended_records_total"] < before + 10
         assert (c("DBSIZE"), c("GET", "k1"), c("GET", "large")) == (0, None, None)
         c("SET", "k2", "new")
     n.kill()
     with Conn(n.start().resp_port) as c:
+        assert c("SELECT", database) == "OK"
         assert c("KEYS", "*") == [b"k2"]
+
+
+@pytest.mark.parametrize(("flushed", "other"), [(0, 1), (1, 0), (1, 2), (2, 1)])
+def test_a_flush_of_many_keys_spares_one_key_of_another_database(new_node, flushed, other):
+    n = new_node("-listen-resp", "127.0.0.1:0")
+    keys = [b"\xff binary", "\U0010ffff\U0010ffff", *(f"k{i}" for i in range(5000))]
+    with Conn(n.resp_port) as c:
+        c.pipeline([("SELECT", other), ("SET", "kept", "v"), ("SELECT", flushed)])
+        c.pipeline([("SET", key, "v") for key in keys])
+        assert (c("FLUSHDB"), c("KEYS", "*")) == ("OK", [])
+    n.kill()
+    with Conn(n.start().resp_port) as c:
+        assert c.pipeline([("SELECT", other), ("KEYS", "*")]) == ["OK", [b"kept"]]

@@ -12,12 +12,16 @@ static inline bool oc_purge_is_inverse(struct oc_span prefix) {
     return oc_span_starts_with(prefix, OC_SPAN_LIT(OC_PURGE_ALL_BUT));
 }
 
-static inline bool oc_purge_covers(struct oc_span prefix, struct oc_span key) {
+/* For an inverse prefix: the beginning of the keys that stay. */
+static inline struct oc_span oc_purge_spared(struct oc_span prefix) {
     const size_t mark = sizeof OC_PURGE_ALL_BUT - 1;
 
-    return oc_purge_is_inverse(prefix)
-               ? !oc_span_starts_with(key, oc_span_part(prefix, mark, prefix.len - mark))
-               : oc_span_starts_with(key, prefix);
+    return oc_span_part(prefix, mark, prefix.len - mark);
+}
+
+static inline bool oc_purge_covers(struct oc_span prefix, struct oc_span key) {
+    return oc_purge_is_inverse(prefix) ? !oc_span_starts_with(key, oc_purge_spared(prefix))
+                                       : oc_span_starts_with(key, prefix);
 }
 
 #endif

@@ -3,10 +3,12 @@
  * worker, where a cancellation is noticed, and others have their turn on the mover. So a deletion
  * of millions of keys keeps no lock and no thread for longer than one batch takes.
  *
- * A standalone node that deletes all of its many keys clears the store first. The walk then finds
- * only what was written meanwhile. */
+ * A flush deletes all keys, or those of a database. Once it has begun, it goes on without its
+ * caller. If it covers all the many keys of a standalone node, it clears the store first. The walk
+ * then finds only what was written meanwhile. */
 #include <stdlib.h>
 
+#include "core/replica/purge.h"
 #include "object/local/local.h"
 
 #define BATCH_KEYS 128u
@@ -22,9 +24,12 @@ struct oc_svc_sweep {
     uint64_t give_up_ns;   /* … which it has until then; 0: it need not */
     bool task_runs;
     bool dry_run;
+    bool flush;
     bool more;                 /* keys follow the last batch */
     struct oc_svc_charge held; /* oc_svc_hold_key */
     struct oc_span prefix, after;
+    struct oc_span spared;  /* not empty: the keys that begin with it stay */
+    bool at_spared;         /* the last batch has ended before them */
     struct oc_share share;  /* only these keys are counted */
     struct oc_block *block; /* the keys of a batch */
     enum { SWEEP_TO_CLEAR, SWEEP_CLEARING, SWEEP_WALKING } stage;
@@ -34,7 +39,8 @@ struct oc_svc_sweep {
     unsigned count;
     uint64_t deleted;
     int result;
-    uint8_t names[]; /* the prefix, then OC_KEY_MAX bytes for `after` */
+    uint8_t *after_room; /* OC_KEY_MAX bytes, after the prefix in `names` */
+    uint8_t names[];
 };
 
 /* ---- on a mover ---- */
@@ -44,7 +50,8 @@ static int collect(void *arg, struct oc_span key, const struct oc_object *obj) {
     struct oc_svc_sweep *op = (struct oc_svc_sweep *)arg;
     struct oc_block *b = op->block;
 
-    if (b->cap - b->len < key.len) {
+    op->at_spared = op->spared.len > 0 && oc_span_starts_with(key, op->spared);
+    if (op->at_spared || b->cap - b->len < key.len) {
         op->more = true;
         return 1;
     }
@@ -91,14 +98,25 @@ static int delete_batch(struct oc_svc_sweep *op) {
     return r;
 }
 
+/* A name that follows all keys with this prefix, since keys are UTF-8. It replaces op->after. */
+static struct oc_span past(struct oc_svc_sweep *op, struct oc_span prefix) {
+    OC_CHECK(prefix.len > 0 && prefix.len < OC_KEY_MAX);
+    memcpy(op->after_room, prefix.p, prefix.len);
+    op->after_room[prefix.len] = UINT8_MAX;
+    return oc_span(op->after_room, prefix.len + 1);
+}
+
 static int sweep(struct oc_svc_sweep *op) {
     bool follows = false;
 
     op->count = 0;
-    op->more = false;
+    op->more = op->at_spared = false;
     op->block->len = 0;
     int r = oc_objects_list(op->w->svc->cfg.objects, op->prefix, op->after, BATCH_KEYS, collect, op,
                             &follows);
+    if (r >= 0 && op->count == 0 && op->at_spared) {
+        op->after = past(op, op->spared);
+    }
     if (r < 0 || op->count == 0) {
         return r < 0 ? r : 0;
     }
@@ -113,10 +131,56 @@ static int sweep(struct oc_svc_sweep *op) {
     if (r == 0) { /* else the same keys once more; those that are gone are not listed again */
         struct oc_span last = op->writes[op->count - 1].key;
 
-        memcpy(op->names + op->prefix.len, last.p, last.len);
-        op->after = oc_span(op->names + op->prefix.len, last.len);
+        memcpy(op->after_room, last.p, last.len);
+        op->after = oc_span(op->after_room, last.len);
     }
     return r;
+}
+
+struct first_key {
+    const struct oc_svc_sweep *op;
+    bool stays;
+};
+
+static int judge_first(void *arg, struct oc_span key, const struct oc_object *obj) {
+    struct first_key *first = arg;
+
+    (void)obj;
+    first->stays = first->op->spared.len > 0 || !oc_span_starts_with(key, first->op->prefix);
+    return 1;
+}
+
+/* Whether the first key of this list must stay, or the list has failed. */
+static bool first_may_stay(struct oc_svc_sweep *op, struct oc_span prefix, struct oc_span after) {
+    struct first_key first = {.op = op};
+    bool follows = false;
+    int r =
+        oc_objects_list(op->w->svc->cfg.objects, prefix, after, 1, judge_first, &first, &follows);
+
+    return r < 0 || first.stays;
+}
+
+static bool covers_every_key(struct oc_svc_sweep *op) {
+    if (op->spared.len > 0) {
+        return !first_may_stay(op, op->spared, OC_SPAN_EMPTY);
+    }
+    if (op->prefix.len == 0) {
+        return true;
+    }
+    return !first_may_stay(op, OC_SPAN_EMPTY, OC_SPAN_EMPTY) &&
+           !first_may_stay(op, OC_SPAN_EMPTY, past(op, op->prefix));
+}
+
+static void begin_clearing(struct oc_svc_sweep *op) {
+    struct oc_objects *objects = op->w->svc->cfg.objects;
+    /* First, so that a key which the lists miss has a later version. */
+    uint64_t through = oc_objects_landed_version(objects);
+
+    if (covers_every_key(op) && oc_clearing_begin(objects, through, &op->clearing) == 0) {
+        op->stage = SWEEP_CLEARING;
+    } else {
+        op->stage = SWEEP_WALKING;
+    }
 }
 
 static int clear(struct oc_svc_sweep *op) {
@@ -125,8 +189,8 @@ static int clear(struct oc_svc_sweep *op) {
 
     op->more = true;
     if (op->stage == SWEEP_TO_CLEAR) {
-        op->stage = SWEEP_CLEARING;
-        return oc_clearing_begin(s->cfg.objects, &op->clearing);
+        begin_clearing(op);
+        return 0;
     }
     if (!oc_clearing_next(op->clearing, &removed)) {
         op->stage = SWEEP_WALKING;
@@ -170,7 +234,9 @@ static void fail(struct oc_svc_sweep *op, int code) {
     struct oc_op *caller = op->caller;
 
     release(op);
-    oc_op_fail(caller, code);
+    if (caller != NULL) {
+        oc_op_fail(caller, code);
+    }
 }
 
 static void run_sweep(struct oc_job *job) {
@@ -206,12 +272,20 @@ static void try_again(struct oc_svc_sweep *op) {
     }
 }
 
+/* Without its caller. A stop does not wait for a walk, which can take minutes. */
+static bool goes_on_alone(const struct oc_svc_sweep *op) {
+    if (!op->flush || op->block == NULL) {
+        return false;
+    }
+    return op->stage != SWEEP_WALKING || oc_svc_get_phase(op->w->svc) != OC_SVC_DRAINING;
+}
+
 static void sweep_done(struct oc_job *job) {
     struct oc_svc_sweep *op = sweep_of(job);
     struct oc_op *caller = op->caller;
 
     op->task_runs = false;
-    if (caller == NULL) {
+    if (caller == NULL && !goes_on_alone(op)) {
         release(op);
         return;
     }
@@ -230,7 +304,9 @@ static void sweep_done(struct oc_job *job) {
     }
     struct oc_op_result result = {.deleted = op->deleted};
     release(op);
-    oc_op_end(caller, &result);
+    if (caller != NULL) {
+        oc_op_end(caller, &result);
+    }
 }
 
 static void got_block(struct oc_svc_waiter *waiter, struct oc_block *block) {
@@ -267,6 +343,7 @@ static struct oc_svc_sweep *sweep_new(const struct oc_op *caller, struct oc_span
         memcpy(op->names, prefix.p, prefix.len);
     }
     op->prefix = oc_span(op->names, prefix.len);
+    op->after_room = op->names + prefix.len;
     oc_list_init(&op->task.link);
     oc_list_init(&op->waiter.link);
     oc_timer_init(&op->again, w->loop, on_again);
@@ -275,7 +352,13 @@ static struct oc_svc_sweep *sweep_new(const struct oc_op *caller, struct oc_span
 }
 
 static void cancel(void *state) {
-    release((struct oc_svc_sweep *)state); /* no further batch is begun */
+    struct oc_svc_sweep *op = state;
+
+    if (goes_on_alone(op)) {
+        op->caller = NULL;
+    } else {
+        release(op); /* no further batch is begun */
+    }
 }
 
 static const struct oc_op_driver driver = {.cancel = cancel};
@@ -296,8 +379,12 @@ void oc_local_delete_prefix(struct oc_op *caller, const struct oc_op_prefix *wha
     op->dry_run = what->dry_run;
     op->share = what->share;
     op->stage = SWEEP_WALKING;
-    if (prefix.len == 0 && !op->dry_run && !w->svc->cluster &&
-        oc_objects_clearing_pays(w->svc->cfg.objects)) {
+    op->flush = !op->dry_run && (what->flush || prefix.len == 0);
+    if (op->flush && oc_purge_is_inverse(prefix)) {
+        op->spared = oc_purge_spared(op->prefix);
+        op->prefix = OC_SPAN_EMPTY;
+    }
+    if (op->flush && !w->svc->cluster && oc_objects_clearing_pays(w->svc->cfg.objects)) {
         op->stage = SWEEP_TO_CLEAR;
     }
     oc_ref_get(oc_share_ref(&op->share));

@@ -166,6 +166,7 @@ struct oc_op_scan {
 struct oc_op_prefix {
     struct oc_span prefix; /* empty: every key */
     bool dry_run;
+    bool flush; /* local only: it empties a database, so it is treated like the empty prefix */
     struct oc_share share; /* local only: count just these keys, delete all */
 };
 

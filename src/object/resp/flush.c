@@ -1,9 +1,10 @@
-/* FLUSHDB and FLUSHALL, as deletes by prefix. Database 0 has no prefix of its own: it is deleted
- * one first character at a time, each found by a list that begins after the one before.
+/* FLUSHDB and FLUSHALL, as deletes by prefix. Database 0 has no prefix of its own, so its flush is
+ * one inverse purge.
  *
- * A cluster may have copies that no list shows, such as those of a node that is down. So there it
- * is one inverse purge. If a node cannot do that, every ASCII character and the escape are deleted
- * too, whether or not a key is seen to begin with them. */
+ * If a node of the cluster cannot do that, the database is deleted one first character at a time,
+ * each found by a list that begins after the one before. There may be copies that no list shows, so
+ * every ASCII character and the escape are deleted whether or not a key is seen to begin with them.
+ */
 #include "object/resp/commands.h"
 #include "core/replica/purge.h"
 
@@ -39,8 +40,10 @@ static const struct oc_op_sink last_sink = {.end = on_last_deleted},
 
 static void delete_prefix(struct oc_resp_request *rq, struct oc_span prefix,
                           const struct oc_op_sink *sink) {
+    const struct oc_op_prefix what = {.prefix = prefix, .flush = true};
+
     oc_resp_request_again(rq, sink);
-    rq->conn->svc->ops->delete_prefix(&rq->op, &(struct oc_op_prefix){.prefix = prefix});
+    rq->conn->svc->ops->delete_prefix(&rq->op, &what);
 }
 
 /* ---- database 0 ---- */
@@ -60,10 +63,8 @@ static void on_purged(struct oc_op *op, const struct oc_op_result *result) {
 /* A purge that only some nodes do must come last, as it hides the others' copies from the lists. */
 static void purge(struct flush *f) {
     static const struct oc_op_sink sink = {.end = on_purged};
-    const struct oc_op_prefix what = {.prefix = OC_SPAN_LIT(OC_PURGE_ALL_BUT OC_RESP_OTHERS)};
 
-    oc_resp_request_again(f->task.rq, &sink);
-    f->task.rq->conn->svc->ops->delete_prefix(&f->task.rq->op, &what);
+    delete_prefix(f->task.rq, OC_SPAN_LIT(OC_PURGE_ALL_BUT OC_RESP_OTHERS), &sink);
 }
 
 static void note_name(void *arg, struct oc_span name) {
@@ -84,7 +85,7 @@ static void on_listed(struct oc_op *op, const struct oc_op_result *result) {
     uint8_t next[sizeof OC_RESP_OTHERS + 2 * sizeof past];
     bool ended = !f->found && !f->more;
 
-    if (result->code != 0 || rq->conn->out.failed || (ended && !rq->conn->svc->cluster)) {
+    if (result->code != 0 || rq->conn->out.failed) {
         on_last_deleted(op, result);
     } else if (ended) {
         purge(f);
@@ -106,7 +107,7 @@ static void step(struct oc_resp_task *task) {
     struct flush *f = (struct flush *)task;
     struct oc_resp_request *rq = task->rq;
 
-    if (rq->conn->svc->cluster && f->fixed <= ASCII) {
+    if (f->fixed <= ASCII) {
         uint8_t first = (uint8_t)f->fixed++;
 
         delete_prefix(rq, first < ASCII ? oc_span(&first, 1) : OC_SPAN_LIT(OC_RESP_ESCAPE),
@@ -139,10 +140,8 @@ enum oc_resp_outcome oc_resp_flush(struct oc_resp_conn *c, struct oc_resp_args a
         delete_prefix(rq, OC_SPAN_EMPTY, &last_sink);
     } else if (c->db > 0) {
         delete_prefix(rq, oc_resp_key_prefix(c->db, OC_SPAN_EMPTY, c->w->name_room), &last_sink);
-    } else if (c->svc->cluster) {
-        purge(f);
     } else {
-        step(&f->task);
+        purge(f);
     }
     return OC_RESP_SERVED;
 }

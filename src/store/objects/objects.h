@@ -250,8 +250,11 @@ size_t oc_objects_publish(struct oc_objects *s, struct oc_batch *b);
 struct oc_clearing;
 /* Whether the store has so many keys that this is faster than to delete them. No lock. */
 bool oc_objects_clearing_pays(struct oc_objects *s);
-/* No later start finds a value that was written before this call. BLOCKS. */
-int oc_clearing_begin(struct oc_objects *s, struct oc_clearing **ret);
+/* The newest version, once the index has every write up to it. BLOCKS, shortly. */
+uint64_t oc_objects_landed_version(struct oc_objects *s);
+/* No later start finds a value up to `through`, which is such a version. After a failure a start
+ * may still drop them, so the caller should delete them one by one. BLOCKS. */
+int oc_clearing_begin(struct oc_objects *s, uint64_t through, struct oc_clearing **ret);
 /* Removes some more of those from the index, and adds the live ones to *removed. False: it has
  * ended. A value that is being rewritten stays, for the caller to delete. BLOCKS, shortly. */
 bool oc_clearing_next(struct oc_clearing *c, uint64_t *removed);

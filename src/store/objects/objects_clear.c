@@ -32,7 +32,14 @@ bool oc_objects_clearing_pays(struct oc_objects *s) {
     return oc_n_get(&s->log.live.key_cost) >= PAYING_KEYS * oc_key_cost(0);
 }
 
-int oc_clearing_begin(struct oc_objects *s, struct oc_clearing **ret) {
+uint64_t oc_objects_landed_version(struct oc_objects *s) {
+    uint64_t version = oc_objects_newest_version(s);
+
+    oc_seglog_wait_landed(&s->log, version);
+    return version;
+}
+
+int oc_clearing_begin(struct oc_objects *s, uint64_t through, struct oc_clearing **ret) {
     struct oc_clearing *c = calloc(1, sizeof *c + s->shard_count * sizeof c->shards[0]);
 
     if (c == NULL) {
@@ -43,8 +50,7 @@ int oc_clearing_begin(struct oc_objects *s, struct oc_clearing **ret) {
     for (unsigned i = 0; i < s->shard_count; i++) {
         c->shards[i].cursor.defers_compaction = true;
     }
-    c->through = oc_objects_newest_version(s);
-    oc_seglog_wait_landed(&s->log, c->through);
+    c->through = through;
     oc_n_raise(&s->log.cut_off, c->through);
     if (oc_vclock_mark_twice(&s->log, (struct oc_log_pos){0, 0}) != 0) {
         free(c);
@@ -231,7 +237,7 @@ static int delete_marked(struct marked m) {
 
 static int clear_all(struct oc_objects *s) {
     struct oc_clearing *c = NULL;
-    int rc = oc_clearing_begin(s, &c);
+    int rc = oc_clearing_begin(s, oc_objects_landed_version(s), &c);
 
     while (rc == 0 && oc_clearing_next(c, &s->load.outdated)) {
     }

@@ -538,7 +538,7 @@ static void test_clearing_is_durable_and_spares_later_writes(void **state) {
     (void)state;
     open_with_old_values(&r);
     assert_int_equal(rig_put(&r, "large", 1, LARGE), 0);
-    assert_int_equal(oc_clearing_begin(r.s, &c), 0);
+    assert_int_equal(oc_clearing_begin(r.s, oc_objects_landed_version(r.s), &c), 0);
     assert_int_equal(rig_put(&r, "later", 2, 10), 0);
     while (oc_clearing_next(c, &removed)) {
     }
