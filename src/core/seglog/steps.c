@@ -2,7 +2,10 @@
 #include "core/seglog/steps.h"
 
 #include "base/check.h"
+#include "base/clock.h"
 #include "base/minmax.h"
+
+#define WOBBLE_NS (60 * OC_NS_PER_S)
 
 /* A merge costs the values after step `i` its size, which matters less the older they are. */
 static double merge_cost(const struct oc_steps *steps, unsigned i, uint64_t newest) {
@@ -38,4 +41,40 @@ void oc_steps_add(struct oc_steps *steps, uint64_t through, uint32_t shift_s) {
     for (unsigned i = 0; i < steps->count; i++) {
         steps->shift_s[i] = (uint32_t)oc_min((uint64_t)steps->shift_s[i] + shift_s, OC_STEP_EVERY);
     }
+}
+
+static bool is_recent(uint64_t step_ns, uint64_t now_ns) {
+    return step_ns != 0 && now_ns - step_ns <= WOBBLE_NS;
+}
+
+static void note_steps(struct oc_wobble *w, struct oc_time_reading now) {
+    uint64_t expected_us = w->time_us + oc_excess(now.mono_ns, w->mono_ns) / OC_NS_PER_US;
+    bool behind = now.lag_us > OC_STEP_SMALL_US;
+
+    if (w->time_us != 0 && now.time_us > expected_us + OC_STEP_SMALL_US) {
+        w->forward_ns = now.mono_ns;
+    }
+    if (behind && (!w->behind || now.was_level)) {
+        w->back_ns = now.mono_ns;
+    }
+    if (is_recent(w->back_ns, now.mono_ns) && is_recent(w->forward_ns, now.mono_ns)) {
+        w->wobbles = true;
+    }
+    w->mono_ns = now.mono_ns;
+    w->time_us = now.time_us;
+    w->behind = behind;
+}
+
+bool oc_wobble_follows(struct oc_wobble *w, struct oc_time_reading now) {
+    OC_CHECK(now.lag_us <= now.time_us);
+    note_steps(w, now);
+    bool may_return =
+        w->wobbles && now.lag_us <= WOBBLE_NS / OC_NS_PER_US && is_recent(w->back_ns, now.mono_ns);
+
+    if (!w->behind || may_return) {
+        return false;
+    }
+    w->time_us -= now.lag_us;
+    w->behind = false;
+    return true;
 }

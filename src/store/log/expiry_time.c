@@ -2,7 +2,7 @@
  * - Until the tick sees the step, the time goes on by the monotonic clock. It runs a little slower
  *   then, which is all that it takes to make up for a small step.
  * - After a larger one, the time follows the wall clock, and older values expire earlier by as
- *   much.
+ *   much. If the clock wobbles, that waits for up to a minute, in which it may step forward again.
  * A start continues from the time in CLOCK, which the tick saves every second while values expire.
  * After a crash, if its clock is behind that time, it also removes the values that may have expired
  * after the save. So only a crash and a clock that is behind by less than two such intervals can
@@ -15,8 +15,7 @@
 
 #define US_PER_S      1000000u
 #define SLOWER_PART   100u
-#define STEP_MAX_US   500000u /* the largest step back that is made up for, which takes 50 s */
-#define TIME_SLACK_US 100     /* spares most readers of the time a write to shared memory */
+#define TIME_SLACK_US 100 /* spares most readers of the time a write to shared memory */
 
 static int64_t slowed_us(const struct oc_now *now) {
     uint64_t mono_us = now->mono_ns / OC_NS_PER_US;
@@ -143,7 +142,7 @@ static uint64_t doubt_us(const struct oc_now *now, uint64_t saved_us, uint64_t l
     uint64_t unknown_s = oc_min(oc_excess(latest_s, saved_us / US_PER_S), OC_HLC_AHEAD_S);
 
     /* The last process may have been making up for a small step. */
-    if (behind_us <= STEP_MAX_US || unknown_s == 0) {
+    if (behind_us <= OC_STEP_SMALL_US || unknown_s == 0) {
         return 0;
     }
     uint64_t ahead_us = behind_us + oc_min(behind_us, unknown_s * US_PER_S);
@@ -195,15 +194,29 @@ static void step_back(struct oc_seglog *log, const struct oc_now *now) {
     pthread_mutex_unlock(&t->mu);
 }
 
+static bool must_follow(struct oc_seglog *log, const struct oc_now *now) {
+    struct oc_expiry_time *t = &log->time;
+    uint64_t time_us = oc_time_us(log, now);
+    int64_t ahead_us = atomic_load(&t->ahead_us);
+    struct oc_time_reading reading = {.mono_ns = now->mono_ns,
+                                      .time_us = time_us,
+                                      .lag_us = time_us - now->wall_ns / OC_NS_PER_US,
+                                      .was_level = ahead_us != t->seen_ahead_us};
+
+    t->seen_ahead_us = ahead_us;
+    return oc_wobble_follows(&t->wobble, reading);
+}
+
 void oc_time_correct(struct oc_seglog *log) {
     struct oc_now now = oc_clock_now(log->cfg.clock);
+    bool follows = must_follow(log, &now);
 
-    if (lag_us(log, &now) <= STEP_MAX_US && oc_n_get(&log->time.unsaved_us) == 0) {
+    if (!follows && oc_n_get(&log->time.unsaved_us) == 0) {
         return;
     }
     pthread_mutex_lock(&log->clock_mu);
     now = oc_clock_now(log->cfg.clock);
-    if (lag_us(log, &now) > STEP_MAX_US) {
+    if (follows && lag_us(log, &now) > OC_STEP_SMALL_US) {
         step_back(log, &now);
     }
     (void)oc_vclock_write_both(log, log->clock_marked); /* or with the next tick */

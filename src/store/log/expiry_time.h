@@ -17,8 +17,10 @@ struct oc_expiry_time {
     _Atomic uint64_t durable_us; /* the time as CLOCK has it */
     _Atomic uint64_t unsaved_us; /* the size of the steps that CLOCK does not have yet */
     _Atomic uint64_t corrections;
-    uint64_t doubt_us;     /* the start's, see oc_time_is_in_doubt; 0: no value is */
-    struct oc_steps steps; /* under clock_mu */
+    uint64_t doubt_us;       /* the start's, see oc_time_is_in_doubt; 0: no value is */
+    struct oc_steps steps;   /* under clock_mu */
+    struct oc_wobble wobble; /* oc_time_correct's */
+    int64_t seen_ahead_us;   /* likewise */
     /* Their copy for readers. It changes together with the time, under `mu`, a leaf, and while
      * `changes` is odd. */
     pthread_mutex_t mu;

@@ -1,5 +1,6 @@
 /* The versions of new records, under the ceiling that CLOCK holds (vclock.c). */
 #include "base/check.h"
+#include "base/minmax.h"
 #include "base/plant.h"
 #include "store/log/seglog.h"
 
@@ -58,6 +59,8 @@ uint16_t oc_vclock_detail(struct oc_seglog *log, uint64_t version, uint32_t at_s
 
 void oc_vclock_tick(struct oc_seglog *log) {
     struct oc_now now = oc_clock_now(log->cfg.clock);
+    /* The ceiling also tells a start how far the time of expiry may have got (oc_time_resume). */
+    uint64_t time_ns = oc_max(now.wall_ns, oc_time_us(log, &now) * OC_NS_PER_US);
 
     pthread_mutex_lock(&log->append_mu);
     /* The next start takes file ids from the ceiling on, so it must stay above these too. The
@@ -65,8 +68,8 @@ void oc_vclock_tick(struct oc_seglog *log) {
     if (atomic_load(&log->next_file) > log->found_files && !OC_PLANT(FILE_ID_AGAIN)) {
         oc_hlc_see(&log->hlc, atomic_load(&log->next_file));
     }
-    bool wanted = oc_hlc_wants_ceiling(&log->hlc, now.wall_ns);
-    uint64_t ceiling = wanted ? oc_hlc_new_ceiling(&log->hlc, now.wall_ns) : 0;
+    bool wanted = oc_hlc_wants_ceiling(&log->hlc, time_ns);
+    uint64_t ceiling = wanted ? oc_hlc_new_ceiling(&log->hlc, time_ns) : 0;
     struct oc_log_pos durable = log->durable;
     pthread_mutex_unlock(&log->append_mu);
     if (oc_vclock_renew(log, ceiling, durable) != 0 || !wanted) {

@@ -382,6 +382,107 @@ static void test_a_small_step_back_is_made_up_for_within_a_minute(void **state) 
     rig_done(&r);
 }
 
+static void tick_for_ms(struct rig *r, unsigned ms) {
+    for (unsigned i = 0; i < ms / 200; i++) {
+        oc_objects_tick(r->s);
+        rig_pass_ms(r, 200);
+    }
+}
+
+/* The clock is 2 s behind, or ahead, and then right again. */
+static void test_a_clock_that_wobbles_costs_a_ttl_its_error_once(void **state) {
+    struct rig r;
+
+    (void)state;
+    for (int64_t error_s = -2; error_s <= 2; error_s += 4) {
+        init(&r);
+        r.wall_ns -= r.wall_ns % OC_NS_PER_S;
+        rig_open(&r);
+        uint32_t at_s = oc_objects_time_s(r.s) + 1000;
+
+        assert_int_equal(rig_put_ttl(&r, "a", 1, 10, at_s), 0);
+        for (int i = 0; i < 16; i++) {
+            r.wall_ns += (uint64_t)error_s * OC_NS_PER_S;
+            tick_for_ms(&r, 1200);
+            assert_int_equal(rig_put_ttl(&r, "short", 2, 10, oc_objects_time_s(r.s) + 1), 0);
+            rig_pass_ms(&r, 1100);
+            rig_expect_missing(&r, "short");
+            r.wall_ns -= (uint64_t)error_s * OC_NS_PER_S;
+            rig_expect_missing(&r, "short");
+            tick_for_ms(&r, 800);
+            rig_expect_missing(&r, "short");
+        }
+        assert_int_equal(expiry_s(&r, "a"), error_s < 0 ? at_s - 2 : at_s);
+        assert_in_range(oc_objects_time_ms(r.s) - r.wall_ns / OC_NS_PER_MS, 0, 2000);
+        rig_done(&r);
+    }
+}
+
+/* An idle node ticks seldom, so only a reader may see the clock while it is right. */
+static void test_a_wobble_between_two_ticks_counts_too(void **state) {
+    struct rig r;
+
+    (void)state;
+    init(&r);
+    r.wall_ns -= r.wall_ns % OC_NS_PER_S;
+    rig_open(&r);
+    uint32_t at_s = oc_objects_time_s(r.s) + 1000;
+
+    assert_int_equal(rig_put_ttl(&r, "a", 1, 10, at_s), 0);
+    for (int i = 0; i < 100; i++) {
+        r.wall_ns -= 2 * OC_NS_PER_S;
+        oc_objects_tick(r.s);
+        rig_pass_ms(&r, 1000);
+        r.wall_ns += 2 * OC_NS_PER_S;
+        assert_int_equal(expiry_s(&r, "a"), at_s - 2);
+    }
+    rig_done(&r);
+}
+
+static void wobble_and_step_back(struct rig *r, uint64_t step_s) {
+    r->wall_ns += OC_NS_PER_S;
+    oc_objects_tick(r->s);
+    r->wall_ns -= (1 + step_s) * OC_NS_PER_S;
+}
+
+static void test_a_clock_that_wobbles_is_followed_after_a_minute(void **state) {
+    struct rig r;
+
+    (void)state;
+    init(&r);
+    rig_open(&r);
+    wobble_and_step_back(&r, 50);
+    tick_for_ms(&r, 60000);
+    assert_int_equal(rig_stats(&r).clock_corrections, 0);
+    tick_for_ms(&r, 1000);
+    assert_int_equal(oc_objects_time_ms(r.s), r.wall_ns / OC_NS_PER_MS);
+    wobble_and_step_back(&r, 61); /* that is no wobble */
+    oc_objects_tick(r.s);
+    assert_int_equal(oc_objects_time_ms(r.s), r.wall_ns / OC_NS_PER_MS);
+    rig_done(&r);
+}
+
+/* The value expires after the last tick. */
+static void test_a_crash_while_the_clock_wobbles_revives_no_expired_value(void **state) {
+    struct rig r;
+
+    (void)state;
+    for (unsigned held_s = 5; held_s < 60; held_s += 10) {
+        init(&r);
+        r.wall_ns -= r.wall_ns % OC_NS_PER_S;
+        rig_open(&r);
+        tick_for_ms(&r, 25000);
+        wobble_and_step_back(&r, 55);
+        assert_int_equal(rig_put_ttl(&r, "a", 1, 10, oc_objects_time_s(r.s) + held_s), 0);
+        tick_for_ms(&r, 1000 * held_s);
+        rig_pass_ms(&r, 1000);
+        rig_expect_missing(&r, "a");
+        rig_reopen(&r, false);
+        rig_expect_missing(&r, "a");
+        rig_done(&r);
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_many_steps_back_keep_the_time_that_values_have_left),
@@ -396,6 +497,10 @@ int main(void) {
         cmocka_unit_test(test_a_torn_record_of_a_step_costs_no_more_than_the_step),
         cmocka_unit_test(test_the_time_is_saved_only_while_values_expire),
         cmocka_unit_test(test_a_small_step_back_is_made_up_for_within_a_minute),
+        cmocka_unit_test(test_a_clock_that_wobbles_costs_a_ttl_its_error_once),
+        cmocka_unit_test(test_a_wobble_between_two_ticks_counts_too),
+        cmocka_unit_test(test_a_clock_that_wobbles_is_followed_after_a_minute),
+        cmocka_unit_test(test_a_crash_while_the_clock_wobbles_revives_no_expired_value),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
