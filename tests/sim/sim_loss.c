@@ -21,6 +21,9 @@ static bool marks_are_coarse(const struct sim *s) {
     for (size_t i = 0; i < MODEL_KEYS; i++) {
         replaced += s->replaced[i];
     }
+    if (s->slow_marks && replaced > 0) {
+        return true;
+    }
     /* With a log that is suspect, the store does not know which keys are on the disk. */
     return replaced > OC_MARKS_KEYS || s->was_suspect || oc_seglog_suspects(&s->store->log);
 }

@@ -74,9 +74,10 @@ struct sim {
     uint64_t floor_seq;            /* what the sync mode promises to survive a power loss */
     bool replaced[MODEL_KEYS];     /* in this life, by a write of a key that had a value before */
     bool stopping, stop_is_synced; /* oc_objects_begin_stop was called; a tick has followed */
-    bool keeps;                    /* the store keeps values that lost writes may have replaced */
-    uint64_t evicted;              /* values that the store said it evicted, in earlier lives */
-    uint64_t physical_floor;       /* the least bytes since the start */
+    bool slow_marks;  /* each write of CLOCK takes so long that the budget for waits is two */
+    bool keeps;       /* the store keeps values that lost writes may have replaced */
+    uint64_t evicted; /* values that the store said it evicted, in earlier lives */
+    uint64_t physical_floor; /* the least bytes since the start */
     uint64_t sync_failures;
     bool was_suspect;     /* the log, at some time of this life */
     bool sync_faults;     /* syncs have failed since the last start */

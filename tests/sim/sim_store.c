@@ -44,6 +44,28 @@ static void advance(struct sim *s, uint64_t ns) {
     s->model.wall_ns += ns;
 }
 
+static struct sim *slow_sim;
+
+static int sync_clock_slowly(struct oc_file *f, struct oc_error *err) {
+    if (slow_sim->store != NULL && f == slow_sim->store->log.clock_file) {
+        advance(slow_sim, 40 * OC_NS_PER_MS);
+    }
+    return sim_disk_table(slow_sim->disk)->sync(f, err);
+}
+
+static const struct oc_disk *disk_of(struct sim *s) {
+    static struct oc_disk slow;
+
+    s->slow_marks = s->seed % 3 == 0;
+    if (!s->slow_marks) {
+        return sim_disk_table(s->disk);
+    }
+    slow_sim = s;
+    slow = *sim_disk_table(s->disk);
+    slow.sync = sync_clock_slowly;
+    return &slow;
+}
+
 uint64_t sim_below(struct sim *s, uint64_t n) {
     return oc_rng_below(&s->rng, n);
 }
@@ -367,7 +389,7 @@ static void config(struct sim *s) {
 
     s->clock = (struct oc_clock){.now = sim_now, .ctx = s};
     s->cfg = (struct oc_objects_config){
-        .disk = sim_disk_table(s->disk),
+        .disk = disk_of(s),
         .clock = &s->clock,
         .seed = s->seed,
         .sync = (enum oc_sync_mode)sim_below(s, 3),

@@ -1,6 +1,6 @@
-/* Replace marks. A quiet second takes them out of CLOCK, but the table remembers their keys for an
- * interval, and for as long as a stream of new keys lasts. So a slow stream fills the table as a
- * burst does, and then waits only after a quiet second. The same few keys never fill it. */
+/* Replace marks. The keys and ranges say what the unsynced writes need, whatever CLOCK has. When
+ * the budget for waits runs out, CLOCK gets a wider mark beside them. Writes are still noted under
+ * that one, so it can be given up at any time. */
 #include "core/seglog/marks.h"
 
 #include <string.h>
@@ -10,16 +10,12 @@
 #include "base/hash.h"
 #include "base/minmax.h"
 
-#define QUIET_NS    OC_NS_PER_S /* without a replacement, before all marks are given up */
+#define QUIET_NS    OC_NS_PER_S /* without a replacement, before the ranges are given up */
 #define INTERVAL_NS (10 * OC_NS_PER_S)
-/* So many close keys in a row start a stream, or extend it by the gap. So does an overflow. */
-#define STREAM_KEYS   8u
-#define STREAM_GAP_NS (QUIET_NS + INTERVAL_NS)
 /* The mark for expired values reaches past the end of the next interval, which renews it. */
 #define EXPIRY_AHEAD_S 20u
-/* On a disk that takes so long for so many updates in a row, no further key gets its own mark. */
-#define SLOW_NS      (100 * OC_NS_PER_MS)
-#define SLOW_UPDATES 3u
+#define BUDGET_WAITS   2u
+#define BUDGET_NS      (100 * OC_NS_PER_MS)
 
 uint32_t oc_mark_key(struct oc_span key) {
     return oc_crc32c(0, key.p, key.len);
@@ -64,45 +60,18 @@ static void fold_keys(struct oc_marks *m, uint64_t from) {
     m->count = kept;
 }
 
-static bool has_room(const struct oc_marks *m) {
-    return m->count < OC_MARKS_KEYS && m->slow_updates < SLOW_UPDATES;
-}
-
-static struct oc_mark_stream *stream_of(struct oc_marks *m, uint64_t from) {
-    return from == OC_MARKS_ALL ? &m->of_synced : &m->of_unsynced;
-}
-
 static void need_new_key(struct oc_marks *m, const struct oc_replacement *r) {
-    struct oc_mark_stream *stream = stream_of(m, r->from);
-
-    stream->arrivals++;
-    if (!has_room(m)) {
+    if (m->count == OC_MARKS_KEYS) {
         fold_keys(m, OC_MARKS_ALL + 1); /* that costs only values that were unsynced themselves */
     }
-    if (has_room(m) && !r->coarse && (m->range.from == 0 || r->from < m->range.from)) {
+    if (m->count < OC_MARKS_KEYS && !r->coarse && (m->range.from == 0 || r->from < m->range.from)) {
         m->keys[m->count++] = (struct oc_key_mark){
             .from = r->from, .newest = r->version, .key = r->key, .used = true};
-        if (stream->state == OC_STREAM_CROWDED) {
-            widen(&m->stream_range, r->from, r->version);
-        }
         return;
-    }
-    stream->state = OC_STREAM_CROWDED;
-    stream->arrivals = STREAM_KEYS;
-    /* After the next sync, the same keys will replace synced values again. */
-    if (m->of_synced.state == OC_STREAM_CROWDED) {
-        m->of_synced.arrivals = STREAM_KEYS;
     }
     widen(&m->range, r->from, r->version);
     if (r->from == OC_MARKS_ALL) {
         fold_keys(m, OC_MARKS_ALL);
-    }
-}
-
-/* Keys that rest together tend to return together, and one wait then serves all of them. */
-static void wake_keys(struct oc_marks *m) {
-    for (unsigned i = 0; i < m->count; i++) {
-        m->keys[i].rests = false;
     }
 }
 
@@ -112,9 +81,6 @@ static void need_key(struct oc_marks *m, const struct oc_replacement *r) {
             k->from = oc_min(k->from, r->from);
             k->newest = oc_max(k->newest, r->version);
             k->used = true;
-            if (k->rests) {
-                wake_keys(m);
-            }
             return;
         }
     }
@@ -151,12 +117,17 @@ bool oc_marks_note(struct oc_marks *m, const struct oc_replacement *r) {
     if (is_stored(m, r->key, OC_MARKS_ALL, 0)) {
         return true;
     }
-    if (!is_stored(m, r->key, r->from, r->expired_s)) {
-        m->asked = m->begun + 1;
-        return false;
+    if (is_stored(m, r->key, r->from, r->expired_s)) {
+        /* If the replaced value is unsynced, the one that it has replaced must be covered too. */
+        return r->from == OC_MARKS_ALL || !oc_marks_are_awaited(m);
     }
-    /* The replaced value is covered. If it is unsynced, so must be the one that it has replaced. */
-    return r->from == OC_MARKS_ALL || !oc_marks_are_awaited(m);
+    if (m->updating && oc_mark_set_covers(&m->writing, r->key, r->from, r->expired_s)) {
+        m->asked = oc_max(m->asked, m->begun);
+        m->update_is_awaited = true;
+    } else {
+        m->asked = m->begun + 1;
+    }
+    return false;
 }
 
 bool oc_marks_are_awaited(const struct oc_marks *m) {
@@ -170,7 +141,6 @@ bool oc_marks_cover_all(const struct oc_marks *m) {
 
 void oc_marks_keep_all(struct oc_marks *m, uint64_t version) {
     if (m->range.from == OC_MARKS_ALL && version != 0) {
-        m->of_synced.arrivals = STREAM_KEYS; /* the overflow lasts */
         widen(&m->range, OC_MARKS_ALL, version);
         m->newest = oc_max(m->newest, version);
     }
@@ -180,51 +150,91 @@ static struct oc_mark_set needed(const struct oc_marks *m) {
     struct oc_range_mark range = m->earlier_range;
 
     widen(&range, m->range.from, m->range.newest);
-    widen(&range, m->stream_range.from, m->stream_range.newest);
+    widen(&range, m->ahead_from, 0);
     struct oc_mark_set set = {.from = range.from};
 
     if (set.from != OC_MARKS_ALL) {
         set.expired_s = m->expiry.at_s;
         for (unsigned i = 0; i < m->count; i++) {
-            if (!m->keys[i].rests) {
-                set.keys[set.count++] = m->keys[i].key;
-            }
+            set.keys[set.count++] = m->keys[i].key;
         }
     }
     return set;
 }
 
-static bool has_changed(const struct oc_marks *m) {
+static bool needs_other_than(const struct oc_marks *m, const struct oc_mark_set *other) {
     struct oc_mark_set set = needed(m);
 
-    return memcmp(&set, &m->writing, sizeof set) != 0;
+    return memcmp(&set, other, sizeof set) != 0;
 }
 
-bool oc_marks_begin_update(struct oc_marks *m) {
+/* If each takes as long as the last write of CLOCK. */
+static uint64_t waits_left(const struct oc_marks *m, uint64_t now_ns) {
+    uint64_t count = 0, spent_ns = 0;
+
+    for (const struct oc_mark_waits *w = m->waits; w < m->waits + OC_MARKS_SECONDS; w++) {
+        if (w->second + OC_MARKS_SECONDS > now_ns / OC_NS_PER_S) {
+            count += w->count;
+            spent_ns += w->ns;
+        }
+    }
+    return oc_max(oc_excess(BUDGET_WAITS, count),
+                  oc_excess(BUDGET_NS, spent_ns) / oc_max(m->sync_ns, 1));
+}
+
+/* No write may wait after the last wait, so that one marks all values. The one before it marks the
+ * unsynced values if those are being replaced, which may spare the synced ones. */
+static void mark_ahead(struct oc_marks *m, uint64_t left) {
+    struct oc_range_mark ahead = {.from = m->ahead_from};
+
+    /* After oc_marks_clear, no write needs a mark. */
+    if (left <= 1 && needs_other_than(m, &(struct oc_mark_set){0})) {
+        ahead.from = OC_MARKS_ALL;
+    }
+    for (unsigned i = 0; i < m->count && left == 2; i++) {
+        if (m->keys[i].from != OC_MARKS_ALL) {
+            widen(&ahead, m->keys[i].from, 0);
+        }
+    }
+    m->ahead_from = ahead.from;
+}
+
+bool oc_marks_begin_update(struct oc_marks *m, uint64_t now_ns) {
     OC_CHECK(!m->updating);
-    if (!oc_marks_are_awaited(m) && !has_changed(m)) {
+    m->update_is_awaited = oc_marks_are_awaited(m);
+    if (m->update_is_awaited) {
+        mark_ahead(m, waits_left(m, now_ns));
+    } else if (!needs_other_than(m, &m->writing)) {
         return false;
     }
     m->writing = needed(m);
     m->begun++;
     m->updating = true;
-    m->update_is_awaited = oc_marks_are_awaited(m);
     return true;
 }
 
 void oc_marks_end_update(struct oc_marks *m, bool ok, uint64_t began_ns, uint64_t now_ns) {
-    OC_CHECK(m->updating && m->served < m->begun && m->asked <= m->begun + 1);
-    m->updating = false;
+    struct oc_mark_waits *w = &m->waits[now_ns / OC_NS_PER_S % OC_MARKS_SECONDS];
+
+    OC_CHECK(m->served <= m->begun && m->asked <= m->begun + 1);
+    m->sync_ns = now_ns - began_ns;
+    if (w->second != now_ns / OC_NS_PER_S) {
+        *w = (struct oc_mark_waits){.second = now_ns / OC_NS_PER_S};
+    }
+    if (oc_marks_are_awaited(m)) {
+        w->ns += m->sync_ns;
+    }
     if (m->update_is_awaited) {
-        m->slow_updates = now_ns - began_ns >= SLOW_NS ? m->slow_updates + 1 : 0;
+        w->count++;
         m->seen_ns = now_ns; /* a client that waits is not quiet */
     }
-    if (ok) {
+    if (m->updating && ok) {
         m->stored = m->writing;
         m->served = m->begun;
-    } else {
+    } else if (m->updating) {
         m->stored = (struct oc_mark_set){0};
     }
+    m->updating = false;
 }
 
 /* Keeps a later fold of the key from costing values that have been synced since. */
@@ -240,7 +250,7 @@ static void end_interval(struct oc_marks *m, uint64_t durable_version, uint32_t 
     for (unsigned i = 0; i < m->count; i++) {
         struct oc_key_mark k = m->keys[i];
 
-        if (k.used || k.newest > durable_version || stream_of(m, k.from)->state != OC_STREAM_NONE) {
+        if (k.used || k.newest > durable_version) {
             k.used = false;
             follow_sync(&k, durable_version);
             m->keys[kept++] = k;
@@ -249,8 +259,7 @@ static void end_interval(struct oc_marks *m, uint64_t durable_version, uint32_t 
     m->count = kept;
     if (m->earlier_range.newest <= durable_version) {
         m->earlier_range = m->range;
-        widen(&m->earlier_range, m->stream_range.from, m->stream_range.newest);
-        m->range = m->stream_range = (struct oc_range_mark){0};
+        m->range = (struct oc_range_mark){0};
     }
     if (m->expiry.used) {
         m->expiry.used = false;
@@ -258,22 +267,6 @@ static void end_interval(struct oc_marks *m, uint64_t durable_version, uint32_t 
     } else if (m->expiry.newest <= durable_version) {
         m->expiry.at_s = 0;
     }
-    if (m->asked == m->asked_before) {
-        m->slow_updates = 0;
-    }
-    m->asked_before = m->asked;
-}
-
-/* Every write is durable. */
-static void rest(struct oc_marks *m, uint64_t durable_version) {
-    for (unsigned i = 0; i < m->count; i++) {
-        m->keys[i].rests = true;
-        follow_sync(&m->keys[i], durable_version);
-    }
-    m->slow_updates = 0;
-    m->range = m->earlier_range = m->stream_range = (struct oc_range_mark){0};
-    m->expiry.at_s = 0;
-    m->expiry.used = false;
 }
 
 bool oc_marks_clear(struct oc_marks *m, uint64_t durable_version) {
@@ -281,47 +274,31 @@ bool oc_marks_clear(struct oc_marks *m, uint64_t durable_version) {
         return false;
     }
     m->count = 0;
-    rest(m, durable_version);
-    return has_changed(m);
-}
-
-/* Occasional keys make no stream: their few waits cost less than the loss of a range. */
-static void tick_stream(struct oc_mark_stream *s, uint64_t now_ns) {
-    if (s->arrivals > 0) {
-        s->run = (unsigned)oc_min(s->run + s->arrivals, STREAM_KEYS);
-        if (s->run == STREAM_KEYS) {
-            s->until_ns = now_ns + STREAM_GAP_NS;
-        }
-        s->arrived_ns = now_ns;
-        s->arrivals = 0;
-    } else if (now_ns >= s->arrived_ns + QUIET_NS) {
-        s->run = 0;
-    }
-    if (now_ns >= s->until_ns) {
-        s->state = OC_STREAM_NONE;
-    } else if (s->state == OC_STREAM_NONE) {
-        s->state = OC_STREAM_FILLING;
-    }
+    m->range = m->earlier_range = (struct oc_range_mark){0};
+    m->expiry.at_s = 0;
+    m->ahead_from = 0;
+    return needs_other_than(m, &m->writing);
 }
 
 bool oc_marks_tick(struct oc_marks *m, uint64_t durable_version, uint64_t now_ns, uint32_t time_s) {
+    struct oc_mark_set before = needed(m);
+
     if (m->newest != m->seen) {
         m->seen = m->newest;
         m->seen_ns = now_ns;
     }
-    tick_stream(&m->of_synced, now_ns);
-    tick_stream(&m->of_unsynced, now_ns);
-    bool is_quiet = m->newest <= durable_version && now_ns >= m->seen_ns + QUIET_NS && !m->updating;
-    bool is_due = now_ns >= m->interval_ns + INTERVAL_NS;
-
-    if (is_quiet) {
-        rest(m, durable_version);
+    /* A narrower mark leads to further waits. */
+    if (!m->updating && !oc_marks_are_awaited(m) && waits_left(m, now_ns) >= BUDGET_WAITS) {
+        m->ahead_from = 0;
+        if (m->newest <= durable_version && now_ns >= m->seen_ns + QUIET_NS) {
+            m->range = m->earlier_range = (struct oc_range_mark){0};
+        }
     }
-    if (is_due) {
+    if (now_ns >= m->interval_ns + INTERVAL_NS) {
         m->interval_ns = now_ns;
         end_interval(m, durable_version, time_s);
     }
-    return (is_quiet || is_due) && has_changed(m);
+    return needs_other_than(m, &before) && needs_other_than(m, &m->writing);
 }
 
 void oc_marks_resume(struct oc_marks *m, const struct oc_mark_set *set, uint64_t version) {

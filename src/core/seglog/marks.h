@@ -3,6 +3,7 @@
  * CLOCK holds them before such a write is acknowledged, and a start after a power loss drops the
  * values that they cover. A write that needs a new mark waits for a sync, so only a few keys get
  * marks of their own. Further ones share a mark for a range of versions.
+ * The waits have a budget: in any ten seconds two of them, or 100 ms if that is more.
  * Not thread-safe. Zero is a state without marks. */
 #ifndef OC_CORE_SEGLOG_MARKS_H
 #define OC_CORE_SEGLOG_MARKS_H
@@ -12,8 +13,9 @@
 
 #include "base/span.h"
 
-#define OC_MARKS_KEYS 32u
-#define OC_MARKS_ALL  UINT64_C(1) /* as `from`: every version */
+#define OC_MARKS_KEYS    32u
+#define OC_MARKS_ALL     UINT64_C(1) /* as `from`: every version */
+#define OC_MARKS_SECONDS 11u         /* whole seconds that cover the last ten */
 
 /* The marks as CLOCK stores them. A value is in doubt if any of them covers it. */
 struct oc_mark_set {
@@ -32,36 +34,18 @@ struct oc_replacement {
     bool coarse;        /* its key gets no mark of its own */
 };
 
-/* Replacements of new keys, which are those that the table lacks. The stream lasts while several
- * are close, each within a second of the one before. Meanwhile its keys stay in the table. */
-struct oc_mark_stream {
-    enum oc_stream_state {
-        OC_STREAM_NONE,
-        OC_STREAM_FILLING,
-        OC_STREAM_CROWDED, /* it has overflowed the table, so each new key also marks a range */
-    } state;
-    unsigned arrivals;   /* since the last tick */
-    uint64_t arrived_ns; /* when a tick saw the last one */
-    uint64_t until_ns;
-    unsigned run; /* of close keys */
-};
-
 struct oc_marks {
     /* What the unsynced writes need. `newest` is the version of the last write that needs it, and
-     * `used` says that one came in this interval. A key that rests has no mark in CLOCK. */
+     * `used` says that one came in this interval. */
     struct oc_key_mark {
         uint64_t from, newest;
         uint32_t key;
-        bool used, rests;
+        bool used;
     } keys[OC_MARKS_KEYS];
     unsigned count;
     struct oc_range_mark {
         uint64_t from, newest;
     } range, earlier_range; /* of this interval, and of those before it */
-    struct oc_range_mark
-        stream_range; /* of this interval, for keys that also have their own mark */
-    /* Apart, so that replacing unsynced values never leads to the mark for all versions. */
-    struct oc_mark_stream of_synced, of_unsynced;
     struct {
         uint64_t newest;
         uint32_t at_s;
@@ -69,13 +53,18 @@ struct oc_marks {
     } expiry;
     uint64_t newest;
 
+    /* A range that no write needs. It spares them further waits until the budget is back. */
+    uint64_t ahead_from;
+    struct oc_mark_waits {
+        uint64_t second, count, ns;
+    } waits[OC_MARKS_SECONDS];
+    uint64_t sync_ns; /* of the last write of CLOCK */
+
     struct oc_mark_set stored;  /* CLOCK had it twice when the last update ended */
     struct oc_mark_set writing; /* every write of CLOCK since the last update began has it */
     bool updating, update_is_awaited;
     /* Numbers of updates: the last that has begun, that has succeeded, and that a write needs. */
     uint64_t begun, served, asked;
-    uint64_t asked_before; /* when this interval began */
-    unsigned slow_updates; /* in a row */
     uint64_t seen, seen_ns, interval_ns;
 };
 
@@ -95,9 +84,9 @@ bool oc_marks_are_awaited(const struct oc_marks *m);
 bool oc_marks_cover_all(const struct oc_marks *m);
 void oc_marks_keep_all(struct oc_marks *m, uint64_t version);
 
-/* Before every write of CLOCK, whatever its purpose, so that a write waits for at most the running
+/* Around every write of CLOCK, whatever its purpose, so that a write waits for at most the running
  * sync and one more. True: it is an update, and must store m->writing twice. One at a time. */
-bool oc_marks_begin_update(struct oc_marks *m);
+bool oc_marks_begin_update(struct oc_marks *m, uint64_t now_ns);
 void oc_marks_end_update(struct oc_marks *m, bool ok, uint64_t began_ns, uint64_t now_ns);
 
 /* Gives up marks whose writes are durable. `time_s` is the time of expiry. True: update CLOCK. */

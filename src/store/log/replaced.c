@@ -56,9 +56,9 @@ bool oc_replaced_note(struct oc_seglog *log, struct oc_replacement w) {
     return stored;
 }
 
-bool oc_replaced_begin_update(struct oc_seglog *log) {
+bool oc_replaced_begin_update(struct oc_seglog *log, uint64_t now_ns) {
     lock(&log->replaced);
-    bool updates = oc_marks_begin_update(&log->replaced.marks);
+    bool updates = oc_marks_begin_update(&log->replaced.marks, now_ns);
 
     unlock(&log->replaced);
     return updates;
@@ -68,8 +68,10 @@ void oc_replaced_end_update(struct oc_seglog *log, bool ok, uint64_t began_ns) {
     struct oc_replaced *r = &log->replaced;
 
     lock(r);
+    if (r->marks.updating) {
+        oc_n_add(&r->updates, 1);
+    }
     oc_marks_end_update(&r->marks, ok, began_ns, oc_clock_now(log->cfg.clock).mono_ns);
-    oc_n_add(&r->updates, 1);
     pthread_cond_broadcast(&r->progress);
     unlock(r);
 }

@@ -37,7 +37,7 @@ uint64_t oc_replaced_ticket(struct oc_seglog *log);
 /* Makes the writes of the ticket safe to acknowledge, or returns OC_E_UNAVAILABLE. BLOCKS. */
 int oc_replaced_confirm(struct oc_seglog *log, uint64_t ticket);
 /* clock_mu held. As oc_marks_begin_update and oc_marks_end_update. */
-bool oc_replaced_begin_update(struct oc_seglog *log);
+bool oc_replaced_begin_update(struct oc_seglog *log, uint64_t now_ns);
 void oc_replaced_end_update(struct oc_seglog *log, bool ok, uint64_t began_ns);
 /* By one thread at a time. BLOCKS. */
 void oc_replaced_tick(struct oc_seglog *log);

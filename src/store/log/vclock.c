@@ -246,18 +246,15 @@ static int write_slot(struct oc_seglog *log, uint64_t ceiling, struct oc_log_pos
 /* clock_mu held. Makes `ceiling` durable, and that the log is so up to `durable`. */
 static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_pos durable,
                        struct oc_error *err) {
-    log->clock_even_at_ns = 0;
-    if (!oc_replaced_begin_update(log)) {
-        return write_slot(log, ceiling, durable, NULL, err);
-    }
     uint64_t began_ns = oc_clock_now(log->cfg.clock).mono_ns;
-    bool lacks_copy = false;
-    int rc = write_slot(log, ceiling, durable, &lacks_copy, err);
+    bool updates = oc_replaced_begin_update(log, began_ns), lacks_copy = false;
+    int rc = write_slot(log, ceiling, durable, updates ? &lacks_copy : NULL, err);
 
+    log->clock_even_at_ns = 0;
     if (rc == 0 && lacks_copy) {
         /* A full volume may have no page for the copy, but it has the other slot. */
         rc = write_slot(log, ceiling, durable, NULL, err);
-    } else if (rc == 0) {
+    } else if (rc == 0 && updates) {
         log->clock_even_at_ns = oc_clock_now(log->cfg.clock).mono_ns + EVEN_AFTER_NS;
     }
     oc_replaced_end_update(log, rc == 0, began_ns);

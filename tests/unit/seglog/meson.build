@@ -1,5 +1,5 @@
 # Tests of seglog.
-foreach t : ['record', 'footer', 'checkpoint', 'cut', 'hlc', 'scan']
+foreach t : ['record', 'footer', 'checkpoint', 'cut', 'hlc', 'marks', 'scan']
   test('seglog ' + t,
     executable('test_seglog_' + t, 'test_' + t + '.c',
       include_directories: inc, dependencies: [seglog_dep, cmocka_dep]),

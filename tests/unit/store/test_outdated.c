@@ -35,11 +35,13 @@ static void last_segment(struct rig *r, char path[512]) {
     rig_path(r, name, path);
 }
 
-/* Returns the synced size of the last segment. */
+/* Until the marks are given up. Returns the synced size of the last segment. */
 static uint64_t sync_and_rest(struct rig *r) {
     assert_int_equal(oc_seglog_sync(&r->s->log, NULL), 0);
-    oc_objects_tick(r->s);
-    rig_pass_ms(r, 1000);
+    for (int intervals = 0; intervals < 2; intervals++) {
+        oc_objects_tick(r->s);
+        rig_pass_ms(r, 10000);
+    }
     oc_objects_tick(r->s);
     return oc_seglog_end_pos(&r->s->log).offset;
 }
@@ -133,27 +135,6 @@ static void test_a_few_keys_have_their_own_marks_and_more_mark_all(void **state)
     }
 }
 
-static void test_a_burst_soon_after_another_waits_once(void **state) {
-    struct rig r;
-
-    (void)state;
-    open_with_old_values(&r);
-    for (unsigned burst = 0; burst < 4; burst++) {
-        uint64_t updates = rig_stats(&r).mark_updates;
-
-        put_many(&r, "old", 100, 0);
-        assert_int_equal(rig_stats(&r).mark_updates - updates, burst == 0 ? OC_MARKS_KEYS + 1 : 1);
-        (void)sync_and_rest(&r);
-        rig_pass_ms(&r, 5000);
-        oc_objects_tick(r.s);
-    }
-    rig_pass_ms(&r, 5000);
-    oc_objects_tick(r.s);
-    put_many(&r, "old", 1, 0);
-    assert_int_equal(reboot(&r).keys, 999);
-    rig_done(&r);
-}
-
 static void test_hot_keys_do_not_keep_the_mark_of_a_burst(void **state) {
     struct rig r;
 
@@ -199,7 +180,7 @@ static void test_refills_revive_no_expired_value_under_a_clock_that_is_behind(vo
     open_with_old_values(&r);
     put_many(&r, "lasting", 10, oc_objects_time_s(r.s) + 600);
     for (uint32_t i = 0; i < 2; i++) { /* the second ones expire after the mark was written */
-        put_many(&r, i == 0 ? "a" : "b", 100, oc_objects_time_s(r.s) + 3 + 5 * i);
+        put_many(&r, i == 0 ? "a" : "b", 100, oc_objects_time_s(r.s) + 22 + 5 * i);
     }
     uint64_t synced = sync_and_rest(&r);
 
@@ -250,20 +231,6 @@ static int slow_sync(struct oc_file *f, struct oc_error *err) {
     return synced_rig->disk->sync(f, err);
 }
 
-static void test_a_slow_disk_gives_few_keys_their_own_marks(void **state) {
-    struct rig r;
-
-    (void)state;
-    open_with_old_values(&r);
-    synced_rig = &r;
-    r.sync = slow_sync;
-    sync_ms = 1000;
-    rig_reopen(&r, true);
-    put_many(&r, "old", 100, 0);
-    assert_int_equal(rig_stats(&r).mark_updates, 4);
-    rig_done(&r);
-}
-
 static void test_a_disk_that_stays_slow_delays_only_the_first_overwrites(void **state) {
     struct rig r;
 
@@ -274,7 +241,7 @@ static void test_a_disk_that_stays_slow_delays_only_the_first_overwrites(void **
     sync_ms = 3000;
     rig_reopen(&r, true);
     put_many(&r, "old", 20, 0);
-    assert_int_equal(rig_stats(&r).mark_updates, 4); /* three keys, and then all */
+    assert_int_equal(rig_stats(&r).mark_updates, 2); /* one key, and then all */
     for (int second = 0; second < 120; second++) {
         rig_pass_ms(&r, 1000);
         put_many(&r, "old", 1, 0);
@@ -316,7 +283,7 @@ static void open_busy(struct rig *r, unsigned writers) {
     busy_writers = writers;
 }
 
-static void test_one_slow_sync_puts_no_other_value_in_doubt(void **state) {
+static void test_one_slow_sync_widens_the_marks_for_ten_seconds(void **state) {
     struct rig r;
 
     (void)state;
@@ -326,6 +293,8 @@ static void test_one_slow_sync_puts_no_other_value_in_doubt(void **state) {
     sync_ms = 0;
     assert_int_equal(oc_objects_confirm(r.s, tickets[0]), 0);
     put_many(&r, "old", 20, 0);
+    rig_pass_ms(&r, 11000);
+    oc_objects_tick(r.s);
     assert_int_equal(reboot(&r).keys, 980);
     rig_done(&r);
 }
@@ -726,13 +695,11 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_only_a_lost_overwrite_or_delete_drops_its_value),
         cmocka_unit_test(test_a_few_keys_have_their_own_marks_and_more_mark_all),
-        cmocka_unit_test(test_a_burst_soon_after_another_waits_once),
         cmocka_unit_test(test_hot_keys_do_not_keep_the_mark_of_a_burst),
         cmocka_unit_test(test_overwrites_of_unsynced_values_cost_no_older_one),
         cmocka_unit_test(test_refills_revive_no_expired_value_under_a_clock_that_is_behind),
         cmocka_unit_test(test_refills_of_swept_keys_put_no_value_in_doubt),
-        cmocka_unit_test(test_a_slow_disk_gives_few_keys_their_own_marks),
-        cmocka_unit_test(test_one_slow_sync_puts_no_other_value_in_doubt),
+        cmocka_unit_test(test_one_slow_sync_widens_the_marks_for_ten_seconds),
         cmocka_unit_test(test_a_disk_that_stays_slow_delays_only_the_first_overwrites),
         cmocka_unit_test(test_a_write_waits_for_the_running_sync_and_one_more),
         cmocka_unit_test(test_a_mark_outlasts_the_loss_of_any_page_of_the_clock_file),
