@@ -75,7 +75,7 @@ static void need_new_key(struct oc_marks *m, const struct oc_replacement *r) {
     }
 }
 
-static void need_key(struct oc_marks *m, const struct oc_replacement *r) {
+void oc_marks_expect(struct oc_marks *m, const struct oc_replacement *r) {
     for (struct oc_key_mark *k = m->keys; k < m->keys + m->count; k++) {
         if (k->key == r->key) {
             k->from = oc_min(k->from, r->from);
@@ -112,7 +112,7 @@ bool oc_marks_note(struct oc_marks *m, const struct oc_replacement *r) {
     if (r->expired_s != 0) {
         need_expiry(m, r);
     } else {
-        need_key(m, r);
+        oc_marks_expect(m, r);
     }
     if (is_stored(m, r->key, OC_MARKS_ALL, 0)) {
         return true;

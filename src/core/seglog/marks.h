@@ -78,6 +78,8 @@ bool oc_mark_set_covers(const struct oc_mark_set *set, uint32_t key, uint64_t ve
 /* True: the write can be acknowledged. False: only once `served` has reached its ticket, which is
  * the present value of `asked`. */
 bool oc_marks_note(struct oc_marks *m, const struct oc_replacement *r);
+/* The write may follow soon, so the next update marks it too. */
+void oc_marks_expect(struct oc_marks *m, const struct oc_replacement *r);
 /* Some write waits for an update. */
 bool oc_marks_are_awaited(const struct oc_marks *m);
 /* Until the next tick, no write waits, and the second function can replace oc_marks_note. */

@@ -111,6 +111,9 @@ int oc_resp_groups_add(struct oc_resp_conn *c, struct oc_resp_args args,
                        const struct oc_resp_change *asked);
 /* No group spans this point, which is a list (SCAN, KEYS or DBSIZE) or a flush. */
 void oc_resp_groups_split(struct oc_resp_conn *c, bool lists);
+/* Before the commands run: tells the store which keys they will write, so that they wait for one
+ * sync instead of one each. */
+void oc_resp_groups_announce(struct oc_resp_conn *c);
 /* Runs all steps, which are on the watched key. OC_AGAIN: call it again later. OC_E_PRECONDITION:
  * the key has changed. Any other error comes with a reply, which lasts as long as the transaction.
  */

@@ -228,6 +228,28 @@ void oc_resp_groups_split(struct oc_resp_conn *c, bool lists) {
     }
 }
 
+void oc_resp_groups_announce(struct oc_resp_conn *c) {
+    const struct oc_resp_transaction *t = &c->transaction;
+
+    if (step_count(t) < 2 || atomic_load(&c->svc->load) != OC_SVC_LOADED) {
+        return;
+    }
+    for (uint32_t i = 0; i < oc_min(step_count(t), AHEAD_MAX); i++) {
+        struct oc_resp_change asked = parse(t, i);
+        enum oc_change_action action = asked.change.action;
+
+        /* A write that does not happen must put no value in doubt. */
+        if (action == OC_CHANGE_READ || action == OC_CHANGE_READ_END || asked.change.only != 0) {
+            continue;
+        }
+        struct oc_span name = oc_resp_key_encode(step_at(t, i)->db, asked.key, c->w->name_room);
+
+        if (!oc_objects_expect_write(c->svc->cfg.objects, name)) {
+            return;
+        }
+    }
+}
+
 /* ---- a group's update ---- */
 
 static struct oc_resp_run *run_of(struct oc_update *u) {

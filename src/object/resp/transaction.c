@@ -253,6 +253,7 @@ static enum oc_resp_outcome exec(struct oc_resp_conn *c) {
     }
     if (rc == 0) {
         oc_resp_watch_clear(c);
+        oc_resp_groups_announce(c);
         oc_resp_put_number(oc_resp_reply(c), '*', c->transaction.count);
         c->transaction.state = OC_RESP_TX_RUNNING;
         c->transaction.at = 0;

@@ -56,6 +56,17 @@ bool oc_replaced_note(struct oc_seglog *log, struct oc_replacement w) {
     return stored;
 }
 
+bool oc_replaced_marks_keys(struct oc_seglog *log) {
+    return !log->cfg.ack_after_sync && !log->cfg.keep_outdated && !log->cfg.marks_all &&
+           !atomic_load(&log->replaced.all) && !atomic_load(&log->replaced.stopping);
+}
+
+void oc_replaced_expect(struct oc_seglog *log, struct oc_replacement r) {
+    lock(&log->replaced);
+    oc_marks_expect(&log->replaced.marks, &r);
+    unlock(&log->replaced);
+}
+
 bool oc_replaced_begin_update(struct oc_seglog *log, uint64_t now_ns) {
     lock(&log->replaced);
     bool updates = oc_marks_begin_update(&log->replaced.marks, now_ns);

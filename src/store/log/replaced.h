@@ -32,6 +32,9 @@ bool oc_replaced_covers_all(struct oc_seglog *log);
 /* Call it in the critical section that publishes the write, so that no later write of the key can
  * pass it. False: the write is acknowledged only after oc_replaced_confirm. */
 bool oc_replaced_note(struct oc_seglog *log, struct oc_replacement r);
+/* False: no write needs a mark of its own at present. No lock. */
+bool oc_replaced_marks_keys(struct oc_seglog *log);
+void oc_replaced_expect(struct oc_seglog *log, struct oc_replacement r); /* see oc_marks_expect */
 /* It stands for the writes that were noted so far. Tickets never decrease. */
 uint64_t oc_replaced_ticket(struct oc_seglog *log);
 /* Makes the writes of the ticket safe to acknowledge, or returns OC_E_UNAVAILABLE. BLOCKS. */

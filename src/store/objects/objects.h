@@ -240,6 +240,9 @@ size_t oc_objects_commit(struct oc_objects *s, struct oc_batch *b);
  * fails, its outcome is unknown. */
 bool oc_objects_try_commit(struct oc_objects *s, struct oc_batch *b);
 int oc_objects_confirm(struct oc_objects *s, uint64_t ticket); /* BLOCKS */
+/* This key is about to be written, after others that may wait for oc_objects_confirm. One such wait
+ * then serves them all. False: further keys need not be named. */
+bool oc_objects_expect_write(struct oc_objects *s, struct oc_span key);
 /* The two halves, so that the simulator can interleave writers between them. Unlike commit,
  * publish does not wait for another batch: a write that is beaten by one in flight gets OC_AGAIN.
  */

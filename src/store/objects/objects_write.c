@@ -736,6 +736,23 @@ int oc_objects_confirm(struct oc_objects *s, uint64_t ticket) {
     return oc_replaced_confirm(&s->log, ticket);
 }
 
+bool oc_objects_expect_write(struct oc_objects *s, struct oc_span key) {
+    struct oc_object old;
+
+    if (!oc_replaced_marks_keys(&s->log)) {
+        return false;
+    }
+    if (oc_objects_peek(s, key, &old) == 0 && old.kind == OC_OBJECT_VALUE) {
+        uint64_t durable = oc_n_get(&s->log.durable_version);
+        struct oc_replacement r = {.version = old.seq,
+                                   .from = old.seq > durable ? durable + 1 : OC_MARKS_ALL,
+                                   .key = oc_mark_key(key)};
+
+        oc_replaced_expect(&s->log, r);
+    }
+    return true;
+}
+
 static size_t publish_confirmed(struct oc_objects *s, struct oc_batch *b, bool wait) {
     if (publish(s, b, wait)) {
         int rc = oc_objects_confirm(s, oc_replaced_ticket(&s->log));

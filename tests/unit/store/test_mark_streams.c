@@ -149,6 +149,26 @@ static void test_the_marks_narrow_once_the_budget_is_back(void **state) {
     }
 }
 
+static void test_keys_that_are_announced_share_one_wait(void **state) {
+    char key[32];
+    struct rig r;
+
+    (void)state;
+    for (unsigned count = OC_MARKS_KEYS; count <= OC_MARKS_KEYS + 1; count++) {
+        open_with_syncs_of(&r, OC_SYNC_NONE, 50);
+        assert_true(oc_objects_expect_write(r.s, OC_SPAN_LIT("new")));
+        for (unsigned i = 0; i < count; i++) {
+            (void)snprintf(key, sizeof key, "old%u", i);
+            assert_true(oc_objects_expect_write(r.s, oc_span_str(key)));
+        }
+        for (unsigned i = 0; i < count; i++) {
+            assert_int_equal(waits_of_put(&r, "old", i), i == 0);
+        }
+        assert_int_equal(reboot(&r).keys, count == OC_MARKS_KEYS ? 1000 - count : 0);
+        rig_done(&r);
+    }
+}
+
 static void test_a_slow_disk_keeps_synced_values_beside_overwrites_of_unsynced_ones(void **state) {
     struct rig r;
 
@@ -251,6 +271,7 @@ int main(void) {
         cmocka_unit_test(test_overwrites_stay_within_the_budget),
         cmocka_unit_test(test_a_slow_stream_of_unsynced_overwrites_stops_waiting),
         cmocka_unit_test(test_the_marks_narrow_once_the_budget_is_back),
+        cmocka_unit_test(test_keys_that_are_announced_share_one_wait),
         cmocka_unit_test(test_a_slow_disk_keeps_synced_values_beside_overwrites_of_unsynced_ones),
         cmocka_unit_test(test_occasional_overwrites_beside_hot_counters_cost_few_values),
         cmocka_unit_test(test_a_slow_stream_over_unsynced_values_costs_few),
