@@ -105,6 +105,21 @@ static void rank_segments(struct planner *p) {
     }
 }
 
+uint64_t oc_gain_cheap_bytes(const struct oc_gain_store *store) {
+    uint64_t bytes = 0;
+
+    for (size_t i = 0; i < store->count; i++) {
+        const struct oc_gain_segment *seg = &store->segments[i];
+        uint64_t copied = seg->value_bytes + seg->commit_bytes + seg->tombstone_bytes;
+
+        if ((seg->state == OC_GAIN_READY || seg->state == OC_GAIN_UNSYNCED) &&
+            yield_of(seg->record_bytes, copied) >= OC_GAIN_FULL_YIELD) {
+            bytes += oc_excess(seg->record_bytes, copied);
+        }
+    }
+    return bytes;
+}
+
 /* ---- releases ---- */
 
 /* Positive if the rewrite yields more than `yield`. Unlike yields, profits add up. */

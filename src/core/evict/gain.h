@@ -89,6 +89,9 @@ struct oc_gain_choice {
     bool renew_checkpoint; /* beside the action */
 };
 
+/* The garbage that even a full store compacts before it evicts; rather too little. */
+uint64_t oc_gain_cheap_bytes(const struct oc_gain_store *store);
+
 /* Takes O(count), or O(count log count) if many tombstones are pinned. */
 struct oc_gain_choice oc_gain_choose(const struct oc_gain_store *store);
 

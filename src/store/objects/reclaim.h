@@ -125,6 +125,7 @@ struct oc_reclaim {
     /* Space is short and nothing could be done about it when so many bytes had been appended;
      * UINT64_MAX: something could. */
     _Atomic uint64_t stuck_at;
+    _Atomic uint64_t cheap_bytes; /* oc_gain_cheap_bytes of the last survey */
     _Atomic uint64_t evicted, evicted_bytes, evicted_files, expired, segments, bytes;
     _Atomic uint64_t evicted_record_space, evicted_file_space; /* the disk bytes of `evicted` */
     _Atomic uint64_t compactions, moved_records, moved_bytes, walked_bytes, carried, refused;

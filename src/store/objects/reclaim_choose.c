@@ -182,6 +182,7 @@ static bool survey(struct choice *c) {
     }
     pthread_mutex_unlock(&log->segs.mu);
     pthread_mutex_unlock(&log->append_mu);
+    atomic_store(&c->s->reclaim.cheap_bytes, oc_gain_cheap_bytes(&c->store));
     return ok;
 }
 

@@ -104,8 +104,12 @@ uint64_t oc_objects_room(struct oc_objects *s) {
     if (s->cfg.index_bytes != 0 && !oc_reclaim_index_has_room(s)) {
         return 0;
     }
-    return oc_reclaim_room_beside(
-        s, oc_min(oc_reclaim_compacted_bytes(s), oc_n_get(&s->log.space.used)));
+    /* The copies need open segments. */
+    uint64_t freed =
+        oc_excess(oc_n_get(&s->reclaim.cheap_bytes), OC_STREAMS * s->log.segment_bytes);
+    uint64_t left = oc_excess(oc_n_get(&s->log.space.used), freed);
+
+    return oc_reclaim_room_beside(s, oc_min(oc_reclaim_compacted_bytes(s), left));
 }
 
 /* `may_end`: an upload holds space that can be reclaimed once it has ended. */

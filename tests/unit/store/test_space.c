@@ -422,6 +422,37 @@ static void test_a_retry_waits_for_the_space_of_a_refused_upload(void **state) {
     rig_done(&r);
 }
 
+/* As on a node that has given a third of its keys to a joiner, and then takes a handover. */
+static void test_the_room_includes_garbage_that_goes_before_any_value(void **state) {
+    const size_t len = 8000, cap = 64 << 20, first = cap / 4 * 3 / len;
+    size_t next = 0;
+    char key[32];
+    struct rig r;
+
+    (void)state;
+    rig_init(&r);
+    r.cfg.reclaim = true;
+    r.cfg.max_disk_bytes = cap;
+    rig_open(&r);
+    for (; next < first; next++) {
+        key_of(next, key);
+        assert_int_equal(rig_put_waiting(&r, key, next, len), 0);
+    }
+    for (size_t i = 0; i < first; i += 3) {
+        key_of(i, key);
+        assert_int_equal(rig_delete(&r, key), 0);
+    }
+    for (; oc_objects_room(r.s) > len; next++) {
+        key_of(next, key);
+        assert_int_equal(rig_put_waiting(&r, key, next, len), 0);
+        oc_objects_tick(r.s);
+        (void)oc_objects_reclaim(r.s); /* it may have nothing to do */
+    }
+    assert_int_equal(rig_stats(&r).evicted, 0);
+    assert_in_range(rig_stats(&r).keys, first, cap / len);
+    rig_done(&r);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_segments_up_to_the_cap),
@@ -434,6 +465,7 @@ int main(void) {
         cmocka_unit_test(test_cap_from_free_space),
         cmocka_unit_test(test_segments_of_a_small_cap),
         cmocka_unit_test(test_a_shortened_value_file),
+        cmocka_unit_test(test_the_room_includes_garbage_that_goes_before_any_value),
         cmocka_unit_test(test_a_retry_waits_for_the_space_of_a_refused_upload),
     };
 
