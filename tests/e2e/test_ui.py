@@ -4,6 +4,7 @@ test_ui_browser.py shows it with a real browser."""
 import json
 import os
 import re
+import signal
 import subprocess
 import urllib.request
 
@@ -80,11 +81,11 @@ def test_a_single_node_has_no_cluster_and_counts_its_traffic(new_node):
     assert data(n)["node"]["keys"] == 20 and data(n)["node"]["valueBytes"] == 20000
 
 
-def test_redis_commands_are_calls(new_node):
+def test_redis_commands_are_calls_and_their_mistakes_are_no_failures(new_node):
     n = new_node("-listen-resp", "127.0.0.1:0")
     with Conn(n.resp_port) as c:
-        c.pipeline([("SET", "k", "v"), ("GET", "k"), ("HSET", "k", "f", "v")])
-    wait_for(lambda: [sum(data(n)["history"][name]) for name in ("calls", "errors")] == [3, 1], 30, "the sample")
+        c.pipeline([("SET", "k", "v"), ("GET", "k"), ("HSET", "k", "f", "v"), ("INCR", "k")])
+    wait_for(lambda: [sum(data(n)["history"][name]) for name in ("calls", "errors")] == [4, 0], 30, "the sample")
     assert http_get(n.url("/ui/"))[2] == http_get(n.url("/ui"))[2]
 
 
@@ -143,6 +144,26 @@ def test_a_node_that_expects_others_and_sees_none_says_so(tmp_path):
         ring_of(n, lambda c: [m["state"] for m in c["nodes"]] == ["joining"])
     finally:
         n.close()
+
+
+@pytest.mark.cluster
+def test_without_a_majority_no_node_is_active(tmp_path):
+    gossip = free_ports(3)
+    nodes = [Member(tmp_path / str(i), f"node{i}", gossip[i], gossip, "-listen-resp", "127.0.0.1:0") for i in range(3)]
+    try:
+        start_together(nodes)
+        all_see(nodes, active=3)
+        for n in nodes[1:]:
+            n.signal(signal.SIGKILL)
+        wait_for(lambda: data(nodes[0])["refusal"], 60, "the refusal")
+        shown = data(nodes[0])["cluster"]["nodes"]
+        assert [m["routed"] for m in shown] == [False] * 3 and shown[0]["state"] == "refusing"
+        with Conn(nodes[0].resp_port) as c:
+            assert "UNAVAILABLE" in c("GET", "k")
+        wait_for(lambda: sum(data(nodes[0])["history"]["errors"]) == 1, 30, "the sample")
+    finally:
+        for n in nodes:
+            n.close()
 
 
 def owners(tokens):

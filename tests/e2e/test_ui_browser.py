@@ -210,6 +210,26 @@ def test_the_page_stays_true_for_70_seconds_after_a_kill(tmp_path):
             n.close()
 
 
+def test_the_page_agrees_with_its_banner_as_all_nodes_die(tmp_path):
+    gossip = free_ports(3)
+    nodes = [Member(tmp_path / str(i), f"node{i}", gossip[i], gossip) for i in range(3)]
+    try:
+        start_together(nodes)
+        all_see(nodes, active=3)
+        with Page(nodes[0].url("/ui"), 1280) as page:
+            wait_for(lambda: "3 of 3" in page.text("#figures"), 60, "the page")
+            nodes[1].kill()
+            nodes[2].kill()
+            wait_for(lambda: "Requests are refused" in page.text("#notice"), 60, "the refusal")
+            assert "0 of 3" in page.text("#figures") and "● active" not in page.text("#nodes")
+            nodes[0].kill()
+            wait_for(lambda: "does not answer" in page.text("#notice"), 60, "the failure")
+            assert page.text("#summary") == "no answer" and "Active nodes unknown" in page.text("#figures")
+    finally:
+        for n in nodes:
+            n.close()
+
+
 def test_a_wrong_token_can_be_replaced(new_node, tmp_path):
     (tmp_path / "tokens").write_text("secret-of-the-admin\nsecret-of-the-page metrics\nsecret-of-a-reader read\n")
     n = new_node("-auth-token-file", str(tmp_path / "tokens"))

@@ -89,12 +89,23 @@ static const char *gossip_state(const struct oc_ring_member *m) {
     return (size_t)m->state < OC_ARRAY_LEN(states) ? states[m->state] : "left";
 }
 
-static const char *replica_state(const struct oc_report_member *m) {
+/* Without a majority nobody is put out, so the members that have died stay suspect. */
+static bool serves(const struct oc_report *report, const struct oc_report_member *m) {
+    if (oc_span_equal(m->seat->id, report->node_id) && report->refusal[0] != '\0') {
+        return false;
+    }
+    return m->health == OC_HEALTH_UP;
+}
+
+static const char *replica_state(const struct oc_report *report, const struct oc_report_member *m) {
     if (m->health == OC_HEALTH_DOWN && m->presence == OC_PRESENCE_STOPPED) {
         return "stopped";
     }
     if (m->health != OC_HEALTH_UP) {
         return m->health == OC_HEALTH_DOWN ? "down" : "suspect";
+    }
+    if (!serves(report, m)) {
+        return "refusing";
     }
     if (m->role == OC_ROLE_DRAINING || m->presence >= OC_PRESENCE_STOPPING) {
         return "leaving";
@@ -201,8 +212,8 @@ static void put_ring(struct oc_json *j, const struct ring_copy *c,
             break; /* `members` says how many there are */
         }
         oc_json_put(j, i == 0 ? "" : ",");
-        const char *state =
-            report != NULL ? replica_state(&report->members[i]) : gossip_state(&view->members[i]);
+        const char *state = report != NULL ? replica_state(report, &report->members[i])
+                                           : gossip_state(&view->members[i]);
 
         put_member(j, view, i, state, c->owned[i], &c->counts[i]);
     }
@@ -224,7 +235,7 @@ static void fill_view(const struct oc_report *report, struct oc_ring_snapshot *v
             .id = m->seat->id,
             .addr = m->seat->addr,
             .token_count = (uint32_t)(m->seat->tokens.len / sizeof(uint32_t)),
-            .routed = m->role != OC_ROLE_JOINING && m->health != OC_HEALTH_DOWN};
+            .routed = m->role != OC_ROLE_JOINING && serves(report, m)};
         if (oc_span_equal(m->seat->id, report->node_id)) {
             view->self = i;
         }

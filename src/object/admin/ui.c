@@ -138,7 +138,7 @@ static void totals(struct oc_svc *s, uint64_t ret[OC_UI_COUNTS]) {
     for (unsigned command = 0; command < oc_svc_by_command.count; command++) {
         ret[OC_UI_CALLS] += sum_of(m, OC_SVC_X_resp_commands, command, 0);
     }
-    ret[OC_UI_ERRORS] = failed + sum_of(m, OC_SVC_X_resp_errors, 0, 0);
+    ret[OC_UI_ERRORS] = failed + sum_of(m, OC_SVC_X_resp_failures, 0, 0);
     ret[OC_UI_HITS] = sum_of(m, OC_SVC_X_hits, 0, 0);
     ret[OC_UI_MISSES] = sum_of(m, OC_SVC_X_misses, 0, 0);
     ret[OC_UI_UPLOADED] = sum_of(m, OC_SVC_X_stream_bytes, 0, 0);

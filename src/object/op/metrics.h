@@ -88,6 +88,9 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
       .labels = {&oc_svc_by_command}, .sparse = true)                                              \
     X(COUNTER, resp_errors, "ocache_resp_errors_total", "Redis commands that got an error reply.", \
       .sparse = true)                                                                              \
+    X(COUNTER, resp_failures, "ocache_resp_failures_total",                                        \
+      "Redis commands that got an error reply although they were valid and permitted.",            \
+      .sparse = true)                                                                              \
     X(HISTOGRAM, resp_duration, "ocache_resp_duration_ms",                                         \
       "Time until the reply to a Redis command on keys is complete, in milliseconds.",             \
       .buckets = &oc_svc_duration_buckets, .decimals = 6, .sparse = true)                          \

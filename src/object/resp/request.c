@@ -224,6 +224,9 @@ static void observe(const struct oc_resp_request *rq, int code) {
     if (code != 0) {
         oc_svc_count(c->svc, OC_SVC_X_resp_errors, 1);
     }
+    if (code != 0 && code != OC_E_INVALID && code != OC_E_PERMISSION) {
+        oc_svc_count(c->svc, OC_SVC_X_resp_failures, 1);
+    }
     if (cfg->on_call != NULL) {
         cfg->on_call(cfg->on_call_user, &methods[rq->command], oc_tcp_peer(c->tcp), code,
                      duration_ns);
@@ -356,6 +359,9 @@ enum oc_resp_outcome oc_resp_refuse(struct oc_resp_conn *c, const char *format, 
     va_end(args);
     oc_resp_put_error(oc_resp_reply(c), oc_span_str(line));
     oc_svc_count(c->svc, OC_SVC_X_resp_errors, 1);
+    if (strcmp(line, OC_RESP_NO_MEMORY) == 0) {
+        oc_svc_count(c->svc, OC_SVC_X_resp_failures, 1);
+    }
     /* An unknown option is a syntax error. */
     if (c->command != OC_RESP_UNKNOWN &&
         (oc_span_starts_with(oc_span_str(line), OC_SPAN_LIT("UNSUPPORTED")) ||

@@ -42,7 +42,7 @@
     svg.replaceChildren(...parts, ...labels);
     svg.setAttribute("aria-label", "Ring: " + (nodes.filter((n) => n.owned > 0).map((n) => `${n.id} ${percent(n.owned / 4294967296)}`).join(", ") || "no active node"));
   }
-  const STATES = { active: "● active", joining: "◐ joining", leaving: "◑ leaving", suspect: "? suspect", down: "✕ down", stopped: "○ stopped", left: "○ left" };
+  const STATES = { active: "● active", joining: "◐ joining", leaving: "◑ leaving", suspect: "? suspect", refusing: "✕ refusing", down: "✕ down", stopped: "○ stopped", left: "○ left" };
   const BREAKERS = ["", "circuit half open", "circuit open"];
   function linkTo(n) { // the page of another node, when its address is one that a browser can ask
     if (n.self || !/^[A-Za-z0-9.\-]+:[0-9]+$|^\[[0-9a-fA-F:.]+\]:[0-9]+$/.test(n.address)) return null;
@@ -177,7 +177,8 @@
   function failed(text) {
     $("notice").hidden = false;
     $("notice").textContent = answeredAt ? `${text} Showing data from ${new Date(answeredAt).toLocaleTimeString()}.` : text;
-    if (!answeredAt) $("summary").textContent = "no answer";
+    $("summary").textContent = "no answer";
+    if (answeredAt && last.cluster) $("figures").querySelector("dd").textContent = "unknown"; // the active nodes
   }
   async function ask() {
     if (asking) return;
