@@ -99,10 +99,10 @@ void oc_recover_review(struct oc_members *m) {
     if (force_table(m, how) == 0) { /* else the next review tries again */
         oc_members_log(m, true,
                        how == OC_RECOVER_DROP_ALL
-                           ? "most nodes have lost their data directories; the cluster starts "
-                             "again without its values"
-                           : "most nodes have lost their data directories; the cluster starts "
-                             "again with values that may be stale",
+                           ? "the data directories that are left are no majority; the cluster "
+                             "starts again without its values"
+                           : "the data directories that are left are no majority; the cluster "
+                             "starts again with values that may be stale",
                        OC_SPAN_EMPTY);
     }
 }
