@@ -74,7 +74,7 @@ static void show(struct drain *d) {
 
     if (m != NULL) {
         (void)snprintf(line, sizeof line, "Waiting for %s, which %s", OC_SHOWN(m->id),
-                       cli_wait_reason(m->wait));
+                       cli_wait_reason(m));
     } else {
         (void)snprintf(line, sizeof line, "%u%% of the keys copied, %" PRIu64 " value%s (%s) sent",
                        percent, values, values == 1 ? "" : "s", cli_size_text(sent, size));

@@ -25,12 +25,15 @@ const char *cli_wait_name(int wait) {
     return NAME_IN(names, wait);
 }
 
-const char *cli_wait_reason(int wait) {
+const char *cli_wait_reason(const struct ocache_member *m) {
     static const char *const reasons[] = {
         "is ready", "is down: start it, check the network, or 'cluster forget'", "is restarting",
         "is sending copies", "is delivering hints"};
 
-    return (size_t)wait < OC_ARRAY_LEN(reasons) ? reasons[wait] : "is not ready";
+    if (m->wait == OCACHE_WAIT_DOWN && m->presence == OCACHE_PRESENCE_STOPPED) {
+        return "has shut down or cannot keep up: start or repair it, or 'cluster forget'";
+    }
+    return (size_t)m->wait < OC_ARRAY_LEN(reasons) ? reasons[m->wait] : "is not ready";
 }
 
 unsigned cli_percent(uint64_t done, uint64_t total) {
@@ -294,7 +297,7 @@ void cli_survey_print(const struct cli_survey *s) {
         print_hidden(&s->members[i]);
         if (r->members[i].wait != OCACHE_WAIT_NONE) {
             printf("  Waiting for %s, which %s\n", OC_SHOWN(r->members[i].id),
-                   cli_wait_reason(r->members[i].wait));
+                   cli_wait_reason(&r->members[i]));
         }
     }
     putchar('\n');

@@ -37,7 +37,7 @@ void cli_member_print_json(const struct cli_member *m);
 /* "down", "copies" and so on, for enum ocache_wait. */
 const char *cli_wait_name(int wait);
 /* As it continues "waiting for node1, which ". */
-const char *cli_wait_reason(int wait);
+const char *cli_wait_reason(const struct ocache_member *m);
 /* Rounded down; 0 when `total` is. */
 unsigned cli_percent(uint64_t done, uint64_t total);
 

@@ -22,6 +22,7 @@ enum oc_members_event_type {
     OC_MEMBERS_STORED,           /* `member` has shown `progress` in an item */
     OC_MEMBERS_PURGED,           /* `purge` is done on this node */
     OC_MEMBERS_DECLINED,         /* this node had no room for a copy */
+    OC_MEMBERS_COPY_ARRIVES,     /* a member begins to push one */
     OC_MEMBERS_HINTS_TOLD,       /* `member` knows of all hints from before `stamp` */
     OC_MEMBERS_HINTS_HANDING,    /* at a stop, this node begins to hand its hints over */
     OC_MEMBERS_HINTS_HANDED,     /* other members have taken them */

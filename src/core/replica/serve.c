@@ -399,6 +399,9 @@ int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t st
     } else {
         rc = admit(r, key, stamp, header->pending);
     }
+    if (rc == 0) {
+        oc_members_step(r->members, (struct oc_members_event){.type = OC_MEMBERS_COPY_ARRIVES});
+    }
     /* The claim outlasts the write to the store. */
     struct oc_claim *claim = claim_of(r, oc_hash_key(key));
 

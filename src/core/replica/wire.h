@@ -104,7 +104,9 @@ struct oc_row {
     uint64_t handed; /* STOPPED, and all its hints are with other members */
     /* The epoch in which its stop offered all its values, or 0. It lasts while it catches up. */
     uint64_t copied_in;
-    uint64_t replaces; /* FILLING, after a member of its zone was removed */
+    /* FILLING, after a member of its zone was removed. At factor 1: CATCHING_UP, and it needs
+     * copies because hints for it have overflowed. */
+    uint64_t replaces;
     /* Only the leader sets these: */
     uint64_t up;
     uint64_t outs;        /* how often it was put out */
@@ -183,6 +185,8 @@ enum oc_hello_flags {
     /* Its table has its id with another data directory, whose process has provably ended. */
     OC_HELLO_SUCCESSOR = 131072,
     OC_HELLO_AWAITS_SEEDS = 262144, /* ... but one of its seeds has not answered, or is dead */
+    /* With EVICTS: it has declined no copy since the cluster was last steady. */
+    OC_HELLO_TOOK_ALL = 524288,
 };
 
 /* A journal record holds one of: the state; `settled`; one hint; a finished purge, as a hint for

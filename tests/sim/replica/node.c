@@ -368,7 +368,7 @@ void sim_node_start(struct sim_node *n) {
     n->contacts = UINT32_MAX;
     memset(n->seen_ns, 0, sizeof n->seen_ns);
     OC_CHECK(oc_replica_new(&cfg, &env, &n->replica) == 0);
-    if (sim.evicts) {
+    if (sim.evicts || sim.half_full) {
         oc_replica_expect_eviction(n->replica);
     }
     sim_service_open(n);

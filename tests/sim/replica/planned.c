@@ -115,6 +115,201 @@ void replace_nodes_in_turn(void) {
     }
 }
 
+static void fill_halfway(void) {
+    sim.half_full = true;
+    sim_nodes_each (n) {
+        if (n->state == SIM_RUNNING) {
+            oc_replica_expect_eviction(n->replica);
+        }
+    }
+}
+
+void replace_half_full_nodes_in_turn(void) {
+    fill_halfway();
+    sim.no_lists = true;
+    for (uint32_t i = 1; i <= 3; i++) {
+        stop(&sim.nodes[i]);
+        sim_node_erase(&sim.nodes[i]);
+        start_and_wait(&sim.nodes[i + 3]);
+        expect_owner(&sim.nodes[i + 3]);
+    }
+}
+
+void change_half_full_nodes_at_random(void) {
+    fill_halfway();
+    change_at_random();
+}
+
+/* The others decline a part of each handover, which is lost. No join waits for ten minutes. */
+void replace_full_nodes_in_turn(void) {
+    sim.full = sim.no_lists = true;
+    sim.misses_until_ns = ALWAYS;
+    for (uint32_t i = 1; i <= 3; i++) {
+        struct sim_node *n = &sim.nodes[i + 3];
+
+        stop(&sim.nodes[i]);
+        sim_node_erase(&sim.nodes[i]);
+        start_and_wait(n);
+        if (!n->owner || sim_world.now_ns > n->started_ns + (sim.replace_ms + JOIN_MS) * SIM_MS) {
+            sim_fail(SIM_SETTLES, "%s has passed /ready too early or too late", n->id);
+        }
+    }
+}
+
+/* The node that restarts has the only copies of the values that the others have declined. */
+void restart_a_full_node_beside_a_join(void) {
+    sim.idle = true;
+    sim_world_run(1000);
+    sim.full = true;
+    stop(&sim.nodes[1]);
+    sim.full = false;
+    start(&sim.nodes[0]);
+    sim_world_run(sim.replace_ms / 2);
+    start_and_wait(&sim.nodes[1]);
+    settle();
+}
+
+static void stop_until_hints_overflow(struct sim_node *n) {
+    sim.idle = sim.no_lists = true;
+    sim.hint_bytes = 400;
+    sim_world_run(1000);
+    rolling_restart();
+    settle();
+    stop(n);
+    sim.idle = false;
+    sim_world_run(2000 + sim_below(8000));
+}
+
+/* No write is under way as the node drops its values, so it must get all that the others serve. */
+void return_after_an_overflow(void) {
+    stop_until_hints_overflow(&sim.nodes[1]);
+    sim.idle = true;
+    sim_world_run(1000);
+    start_and_wait(&sim.nodes[1]);
+    settle();
+}
+
+/* The stand-ins take turns and evict, and the returning node may be killed at any step. */
+void return_after_overflows_in_turn(void) {
+    begin_overlap();
+    stop_until_hints_overflow(&sim.nodes[1]);
+    sim.evicts = true;
+    for (uint32_t step = 0; step < 6; step++) {
+        struct sim_node *n = &sim.nodes[1 + sim_below(4)];
+
+        if (n->state == SIM_OFF) {
+            start(n);
+        } else if (sim_chance(0.5)) {
+            crash(n);
+        } else if (n->state == SIM_RUNNING) {
+            sim_node_stop(n);
+        }
+        sim_world_run(sim_below(4000));
+        if (sim.nodes[1].state == SIM_OFF && sim_chance(0.5)) {
+            start(&sim.nodes[1]);
+            sim_world_run(sim_below(300));
+        }
+    }
+}
+
+static struct oc_replica_status status_of(const struct sim_node *n) {
+    struct oc_replica_status status;
+
+    oc_replica_status(n->replica, &status);
+    return status;
+}
+
+static void slow_down_until_aside(struct sim_node *n) {
+    sim.no_lists = true;
+    n->store_delay_ns = 600 * SIM_MS;
+    for (uint64_t end_ns = in_ms(SETTLE_MS); !status_of(n).aside; sim_world_run(100)) {
+        if (sim_world.now_ns > end_ns) {
+            sim_fail(SIM_SETTLES, "%s does not step aside", n->id);
+        }
+    }
+    sim_world_run(sim_below(2000));
+}
+
+void drain_a_slow_node(void) {
+    struct sim_node *slow = &sim.nodes[1];
+
+    slow_down_until_aside(slow);
+    OC_CHECK(sim_node_drain(slow));
+    sim_world_run(JOIN_MS);
+    if (slow->state != SIM_OFF) {
+        sim_fail(SIM_SETTLES, "the slow node has not left");
+    }
+    slow->store_delay_ns = 0; /* it may join again */
+}
+
+void replace_a_slow_node(void) {
+    struct sim_node *slow = &sim.nodes[1];
+
+    slow_down_until_aside(slow);
+    start(&sim.nodes[0]);
+    for (uint64_t end_ns = in_ms(sim.replace_ms + SETTLE_MS); !sim.nodes[0].owner;) {
+        if (sim_world.now_ns > end_ns) {
+            sim_fail(SIM_SETTLES, "the join waits for the slow node");
+        }
+        sim_world_run(100);
+    }
+    slow->store_delay_ns = 0;
+}
+
+/* Stepping aside is no stop, so a node that recovers stays the same member. */
+void join_beside_a_briefly_slow_node(void) {
+    struct sim_node *slow = &sim.nodes[1];
+
+    slow_down_until_aside(slow);
+    slow->store_delay_ns = 0;
+    start_and_wait(&sim.nodes[0]);
+    if (status_of(slow).rejoins > 0) {
+        sim_fail(SIM_NO_MISS, "a node that had recovered was removed");
+    }
+}
+
+/* It has the only copies, and is out for longer than a node that has shut down may be. */
+void join_beside_a_read_only_node(void) {
+    sim.idle = true;
+    sim_world_run(1000);
+    oc_replica_set_writable(sim.nodes[1].replica, false);
+    sim_world_run(2000);
+    start_and_wait(&sim.nodes[0]);
+    sim_world_run(sim.replace_ms + 5000);
+    oc_replica_set_writable(sim.nodes[1].replica, true);
+    settle();
+}
+
+/* The rate limit makes the copies last for much longer than it takes to find a node too slow. Each
+ * one congests the joiner for a while. */
+void join_slowly(void) {
+    struct sim_node *n = &sim.nodes[0];
+    uint64_t pushed = 0, congested_until_ns = 0;
+
+    sim.idle = true;
+    sim_world_run(1000);
+    sim.bytes_per_second = (uint64_t)sim.keys * 128;
+    rolling_restart();
+    settle();
+    sim.idle = false;
+    sim.no_lists = true;
+    start(n);
+    for (uint64_t end_ns = in_ms(2 * (uint64_t)SETTLE_MS); !n->owner; sim_world_run(100)) {
+        uint64_t total =
+            status_of(&sim.nodes[1]).values_pushed + status_of(&sim.nodes[2]).values_pushed;
+
+        if (total > pushed) {
+            pushed = total;
+            congested_until_ns = in_ms(3000);
+        }
+        n->store_delay_ns = sim_world.now_ns < congested_until_ns ? 600 * SIM_MS : 0;
+        if (status_of(n).times_aside > 0 || sim_world.now_ns > end_ns) {
+            sim_fail(SIM_SETTLES, "the joiner has stepped aside, or is still joining");
+        }
+    }
+    n->store_delay_ns = 0;
+}
+
 void scale_in_and_out(void) {
     sim.no_lists = true;
     stop_some(3);

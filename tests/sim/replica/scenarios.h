@@ -84,6 +84,17 @@ void take_turns_with_a_clock_set_back(void);
 /* planned.c */
 void change_at_random(void);
 void replace_nodes_in_turn(void);
+void replace_half_full_nodes_in_turn(void);
+void change_half_full_nodes_at_random(void);
+void replace_full_nodes_in_turn(void);
+void restart_a_full_node_beside_a_join(void);
+void return_after_an_overflow(void);
+void return_after_overflows_in_turn(void);
+void drain_a_slow_node(void);
+void replace_a_slow_node(void);
+void join_beside_a_briefly_slow_node(void);
+void join_beside_a_read_only_node(void);
+void join_slowly(void);
 void scale_in_permanently(void);
 void scale_in_and_out(void);
 void crash_again_after_a_replacement(void);

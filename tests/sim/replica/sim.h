@@ -102,6 +102,7 @@ struct sim {
     uint32_t factor, zones, keys;
     uint64_t heartbeat_ms, remove_ms, replace_ms, repair_ms, hint_bytes, bytes_per_second;
     bool evicts, expires, purges;
+    bool half_full;    /* the nodes expect to evict, but have room for every copy */
     bool full;         /* the stores often have no room for copies */
     uint32_t declines; /* layouts in which a node has declined one */
 

@@ -44,8 +44,11 @@ static bool review_membership(struct oc_members *m, const struct oc_table *t) {
     if (listed && !oc_has_table(m) && next->row.added == 1 && next->row.role != OC_ROLE_REMOVED) {
         return true;
     }
-    if (!forks &&
-        (was->role == OC_ROLE_DRAINING || (listed && next->row.role == OC_ROLE_REMOVED))) {
+    /* A node that has stepped aside is drained by its removal, before any table has its wish. */
+    bool drains = was->role == OC_ROLE_DRAINING ||
+                  (oc_is_member(m->self) && oc_desired_row(m)->role == OC_ROLE_DRAINING);
+
+    if (!forks && (drains || (listed && next->row.role == OC_ROLE_REMOVED))) {
         if (!m->drained) {
             oc_members_log(m, false, "this node has finished its drain", OC_SPAN_EMPTY);
         }

@@ -188,6 +188,11 @@ static void watch(struct oc_members *m, struct peer *peer, uint64_t step_ns) {
         m->standing.trouble == OC_TROUBLE_NONE) {
         peer->down_ns += step_ns;
     }
+    if (m->r->layout == NULL || !m->r->layout->changing) {
+        peer->aside_ns = 0;
+    } else if (oc_is_aside(peer)) {
+        peer->aside_ns += step_ns;
+    }
 }
 
 void oc_hello_tick(struct oc_members *m, uint64_t now_ns, uint64_t step_ns) {

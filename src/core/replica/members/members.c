@@ -167,6 +167,7 @@ static void take_overflow(struct oc_members *m) {
                    OC_SPAN_EMPTY);
     oc_self_invalidate(m);
     oc_self_note_lost_hints(m);
+    m->overflowed = m->table->head.factor == 1;
     if (!m->r->closed) {
         oc_self_settle(m, oc_replica_now_ns(m->r));
     }
@@ -207,6 +208,10 @@ void oc_members_step(struct oc_members *m, struct oc_members_event event) {
         break;
     case OC_MEMBERS_DECLINED:
         m->evicts = true;
+        m->took_all = false;
+        break;
+    case OC_MEMBERS_COPY_ARRIVES:
+        oc_pace_note_copy(m);
         break;
     case OC_MEMBERS_HINTS_TOLD:
         if (peer != NULL) {

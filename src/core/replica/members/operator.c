@@ -158,10 +158,12 @@ static bool is_refilling(const struct oc_members *m) {
     if (!oc_is_member(m->self) || m->r->layout == NULL) {
         return false;
     }
-    /* A join cannot end while a member is down, and that member may be waiting for our readiness.
-     */
-    return m->self->row->presence != OC_PRESENCE_READY || own->presence != OC_PRESENCE_READY ||
-           (own->role == OC_ROLE_JOINING && m->r->layout->all_up);
+    if (m->self->row->presence != OC_PRESENCE_READY || own->presence != OC_PRESENCE_READY) {
+        return true;
+    }
+    /* A joiner takes no handover. But if its join needs a member back, that member may be waiting
+     * for our readiness. */
+    return own->role == OC_ROLE_JOINING && (m->r->layout->all_up || oc_removal_is_allowed(m, true));
 }
 
 static bool lacks_hints(const struct oc_members *m) {

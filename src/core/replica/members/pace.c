@@ -17,6 +17,7 @@
 #define SLOW_SCORE     2u /* for a slow window; any other takes 1 off */
 #define COMPLAIN_SCORE 8u
 #define REST_MIN_NS    (15 * OC_NS_PER_S)
+#define COPYING_NS     (10 * OC_NS_PER_S) /* for a large copy, and for the complaints to end */
 #define NEEDED_NS      (500 * OC_NS_PER_MS)
 
 uint32_t oc_pace_begin(struct oc_load *to, uint64_t bytes) {
@@ -117,6 +118,20 @@ static void end_window(struct oc_members *m) {
 
 /* ---- stepping aside ---- */
 
+/* A joiner's copies fill its link and its disk, so it is slow for as long as it stores them. That
+ * is no excuse for one that was removed because it was slow as an owner. */
+void oc_pace_note_copy(struct oc_members *m) {
+    if (m->self->row->role != OC_ROLE_JOINING || m->pace.was_slow_owner) {
+        return;
+    }
+    uint64_t seq = m->r->env.newest_put(m->r->env.ctx);
+
+    if (seq != m->pace.copy_seq || m->pace.copies_until_ns == 0) {
+        m->pace.copy_seq = seq;
+        m->pace.copies_until_ns = m->r->ticked_ns + COPYING_NS;
+    }
+}
+
 static void step_aside(struct oc_members *m, const struct peer *accuser) {
     uint64_t longest_ns = m->r->cfg.remove_after_ms * OC_NS_PER_MS / 5; /* it must not be removed */
     bool relapse = m->r->ticked_ns < m->pace.until_ns + longest_ns;
@@ -128,6 +143,7 @@ static void step_aside(struct oc_members *m, const struct peer *accuser) {
     }
     m->pace.until_ns = m->r->ticked_ns + m->pace.rest_ns;
     m->pace.aside = true;
+    m->pace.was_slow_owner = m->pace.was_slow_owner || m->self->row->role != OC_ROLE_JOINING;
     m->r->stats.times_aside++;
     oc_members_log(m, true,
                    "this node cannot keep up with writes and is passed over for a while; check its "
@@ -170,7 +186,8 @@ void oc_pace_tick(struct oc_members *m, uint64_t step_ns) {
     }
     if (m->pace.aside) {
         m->pace.aside = !needed && (m->r->ticked_ns < m->pace.until_ns || m->journal_broken);
-    } else if (accuser != NULL && !needed && covered && owners > 0) {
+    } else if (accuser != NULL && !needed && covered && owners > 0 &&
+               m->r->ticked_ns >= m->pace.copies_until_ns) {
         step_aside(m, accuser);
     }
 }

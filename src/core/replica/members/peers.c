@@ -145,6 +145,28 @@ bool oc_has_gone(const struct oc_members *m, const struct peer *peer) {
     return !oc_is_reached(m, peer) || (peer->heard.flags & OC_HELLO_STOPS) != 0;
 }
 
+const struct oc_row *oc_wish_of(const struct peer *peer) {
+    return peer->desired.seat != NULL ? &peer->desired.row : peer->row;
+}
+
+bool oc_is_aside(const struct peer *peer) {
+    const struct oc_row *wish = oc_wish_of(peer);
+
+    return !oc_is_up(peer) && oc_has_stopped(peer->row) && oc_has_stopped(wish) &&
+           peer->heard.run == wish->run && (peer->heard.flags & OC_HELLO_STOPS) == 0;
+}
+
+bool oc_has_handed_over(const struct oc_members *m, const struct peer *gone) {
+    oc_known_each (peer, m) {
+        uint64_t flags = oc_flags_of(m, peer);
+
+        if (oc_is_up(peer) && (flags & OC_HELLO_EVICTS) != 0 && (flags & OC_HELLO_TOOK_ALL) == 0) {
+            return false;
+        }
+    }
+    return gone->row->copied_in != 0;
+}
+
 bool oc_any_up_has(const struct oc_members *m, uint64_t flag) {
     oc_known_each (peer, m) {
         if (oc_is_up(peer) && (oc_flags_of(m, peer) & flag) != 0) {

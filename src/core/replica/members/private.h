@@ -34,6 +34,7 @@ struct peer {
     bool legacy;               /* it does not replicate */
     bool forgotten;            /* an operator has told this node to have it removed */
     uint64_t down_ns;          /* for how long it has been out while this node served */
+    uint64_t aside_ns;         /* ... and aside, in all, since the pending change began */
 
     /* Our hellos: */
     enum oc_link link;
@@ -149,9 +150,11 @@ struct oc_members {
     uint64_t absent_seq;   /* likewise */
     uint64_t lost_stamp;   /* as in struct oc_members_phase */
     bool unordered;        /* no member has kept the clock running through our absence */
+    bool overflowed;       /* at factor 1: hints were lost, and it has not asked for copies yet */
     bool refill_due;       /* it may lack entries that a member which is out has */
 
     bool unwritable, evicts, fallback;
+    bool took_all;      /* it has declined no copy since the cluster was last steady */
     bool drain_due;     /* it begins once this node has joined */
     bool incomplete;    /* FILLING is due or under way */
     bool has_all_hints; /* though it may still catch up on copies */
@@ -190,6 +193,8 @@ struct oc_members {
         uint64_t window_ns;         /* how much of it has passed */
         uint64_t until_ns, rest_ns; /* when the last time aside ends, and its length */
         bool aside;
+        bool was_slow_owner;
+        uint64_t copy_seq, copies_until_ns; /* see oc_pace_note_copy */
     } pace;
 };
 
@@ -254,6 +259,15 @@ bool oc_cannot_call(const struct oc_members *m, const struct peer *from, const s
 bool oc_voter_is_reached(const void *arg, const struct oc_member *voter);
 /* Whether it does not answer, or is about to exit. */
 bool oc_has_gone(const struct oc_members *m, const struct peer *peer);
+/* Its desired row, as far as we know it. */
+const struct oc_row *oc_wish_of(const struct peer *peer);
+/* Whether it is out of its own accord, but was not shutting down when we last heard from it. */
+bool oc_is_aside(const struct peer *peer);
+static inline bool oc_has_shut_down(const struct peer *peer) {
+    return !oc_is_up(peer) && oc_has_stopped(peer->row) && !oc_is_aside(peer);
+}
+/* Whether it has offered all its values as it stopped, and no member may have declined one. */
+bool oc_has_handed_over(const struct oc_members *m, const struct peer *gone);
 /* Whether a member that is up announces this flag. */
 bool oc_any_up_has(const struct oc_members *m, uint64_t flag);
 /* Whether some member has neither answered nor failed to yet. */
@@ -337,6 +351,8 @@ bool oc_wants_in(const struct oc_members *m, const struct peer *peer);
 uint64_t oc_removal_in_ns(const struct oc_members *m, const struct peer *peer);
 /* Whether this member, which is out, has been forgotten or has had its time. */
 bool oc_removal_is_due(const struct oc_members *m, const struct peer *gone);
+/* Whether their values let the members that are out give way: now, or else `in_time`. */
+bool oc_removal_is_allowed(const struct oc_members *m, bool in_time);
 /* Whether all members that are out give way at once, to a join or a drain in the draft `t`. */
 bool oc_removal_clears_the_way(const struct oc_members *m, const struct oc_table *t,
                                bool join_begins);
@@ -446,6 +462,7 @@ void oc_progress_load(struct oc_members *m, struct oc_span stamps, struct oc_spa
 
 void oc_pace_tick(struct oc_members *m, uint64_t step_ns);
 void oc_pace_greeted(struct peer *peer, uint64_t rtt_ns);
+void oc_pace_note_copy(struct oc_members *m);
 bool oc_pace_is_too_slow(const struct peer *peer);
 
 /* ---- hints.c ---- */

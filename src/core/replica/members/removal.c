@@ -29,17 +29,8 @@ static bool is_absent_owner(const struct oc_row *row) {
     return !row->up && (row->role == OC_ROLE_FULL || row->role == OC_ROLE_DRAINING);
 }
 
-/* The last epoch in which an owner went out without handing all its values over; 0: none did. */
-static uint64_t last_departure_with_values(const struct oc_members *m) {
-    bool declined = oc_any_up_has(m, OC_HELLO_EVICTS); /* a full member takes no handover */
-    uint64_t epoch = 0;
-
-    oc_table_each (member, m->table) {
-        if (is_absent_owner(&member->row) && (member->row.copied_in == 0 || declined)) {
-            epoch = oc_max(epoch, member->row.out_epoch);
-        }
-    }
-    return epoch;
+static bool is_overdue(const struct oc_members *m, uint64_t waited_ns) {
+    return waited_ns > m->r->cfg.replace_after_ms * OC_NS_PER_MS;
 }
 
 /* Whether every key still had a complete owner once the members had gone that were out by `epoch`.
@@ -69,54 +60,60 @@ static bool left_a_copy(const struct oc_table *t, uint64_t epoch) {
     return count < t->head.factor || (one_zone && other_zone);
 }
 
-/* Whether the members that are up have every value, and would drop none at a removal. */
-static bool are_absent_spare(const struct oc_members *m) {
-    uint64_t epoch = last_departure_with_values(m);
+/* A member that has shut down and kept values gets the time for a restart, and then loses them. */
+bool oc_removal_is_allowed(const struct oc_members *m, bool in_time) {
+    uint64_t epoch = 0; /* the last in which an owner went out with values that count */
 
     oc_known_each (peer, m) {
-        bool knows_its_doubts =
-            oc_has_our_table(m, peer) && peer->row->presence != OC_PRESENCE_CATCHING_UP;
+        bool lapsed = oc_has_shut_down(peer) && (in_time || is_overdue(m, peer->down_ns));
 
-        if (oc_is_up(peer) && (!knows_its_doubts || (oc_flags_of(m, peer) & OC_HELLO_HIDES) != 0)) {
-            return false;
+        if (is_absent_owner(peer->row) && !lapsed && !oc_has_handed_over(m, peer)) {
+            epoch = oc_max(epoch, peer->row->out_epoch);
         }
     }
-    return epoch == 0 || left_a_copy(m->table, epoch);
+    return !oc_any_up_has(m, OC_HELLO_HIDES) && (epoch == 0 || left_a_copy(m->table, epoch));
+}
+
+/* One that has stepped aside first finishes its writes. An owner then gets some time to recover. */
+static bool has_been_aside_too_long(const struct oc_members *m, const struct peer *out) {
+    return oc_is_aside(out) && out->down_ns > OC_RECENT_NS &&
+           (oc_wish_of(out)->role != OC_ROLE_FULL || is_overdue(m, out->aside_ns));
 }
 
 /* A member that goes out during a change is probably restarting, so it gets some time for that. */
 static bool holds_up_a_change(const struct oc_members *m, const struct oc_table *t,
-                              const struct peer *gone) {
-    bool overdue = gone->down_ns > m->r->cfg.replace_after_ms * OC_NS_PER_MS;
+                              const struct peer *out, bool join_begins) {
+    bool runs = !oc_has_gone(m, out), overdue = runs || is_overdue(m, out->down_ns);
 
+    if (runs && !has_been_aside_too_long(m, out)) {
+        return false;
+    }
     oc_table_each (member, t) {
         const struct oc_row *row = &member->row;
         uint64_t began = row->role == OC_ROLE_JOINING ? row->added : row->drain_epoch;
 
         if (row->up && row->role != OC_ROLE_FULL &&
-            (overdue || began > oc_max(gone->row->out_epoch, gone->row->added))) {
+            (overdue || began > oc_max(out->row->out_epoch, out->row->added))) {
             return true;
         }
     }
-    return false;
+    return join_begins || (runs && oc_wish_of(out)->role == OC_ROLE_DRAINING);
 }
 
 bool oc_removal_clears_the_way(const struct oc_members *m, const struct oc_table *t,
                                bool join_begins) {
-    bool any = false;
-
     oc_known_each (peer, m) {
         const struct oc_member *next = oc_table_find(t, peer->key);
+        bool stays_out = oc_is_member(peer) && !oc_is_up(peer) && next != NULL && !next->row.up;
+        bool knows_its_doubts =
+            oc_has_our_table(m, peer) && peer->row->presence != OC_PRESENCE_CATCHING_UP;
 
-        if (!oc_is_member(peer) || oc_is_up(peer) || next == NULL || next->row.up) {
-            continue;
-        }
-        if (!oc_has_gone(m, peer) || !(join_begins || holds_up_a_change(m, t, peer))) {
+        if ((stays_out && !holds_up_a_change(m, t, peer, join_begins)) ||
+            (oc_is_up(peer) && !knows_its_doubts)) {
             return false;
         }
-        any = true;
     }
-    return any && are_absent_spare(m);
+    return oc_removal_is_allowed(m, false);
 }
 
 /* With zones, a stand-in is sure to become an owner only once all members before it have gone. So

@@ -143,11 +143,28 @@ bool oc_self_table_is_known(const struct oc_members *m) {
     return true;
 }
 
+/* At factor 1 the stand-ins serve our keys while we catch up, so their copies replace lost hints.
+ * The markers of the remaining hints would refuse those copies, so they go first. The new table
+ * then starts a copy pass on every member. */
+static void ask_for_copies(struct oc_members *m) {
+    oc_self_invalidate(m);
+    oc_self_note_lost_hints(m);
+    oc_desired_row(m)->replaces = true;
+    oc_self_announce(m);
+}
+
 static void catch_up(struct oc_members *m, const struct poll *p) {
     uint64_t presence = oc_desired_row(m)->presence;
 
     m->has_all_hints = !p->behind && atomic_load(&m->r->recover_from) == 0;
     if (!m->has_all_hints) {
+        return;
+    }
+    bool overflowed = m->overflowed;
+
+    m->overflowed = false;
+    if (overflowed && presence == OC_PRESENCE_CATCHING_UP && m->table->head.factor == 1) {
+        ask_for_copies(m);
         return;
     }
     const struct oc_layout *l = m->r->layout;
@@ -316,6 +333,7 @@ static uint64_t find_flags(const struct oc_members *m, uint64_t now_ns) {
         {OC_HELLO_COPIED, l != NULL && m->copied_generation == l->generation},
         {OC_HELLO_QUIET, m->r->stats.hints == 0},
         {OC_HELLO_EVICTS, m->evicts},
+        {OC_HELLO_TOOK_ALL, m->evicts && m->took_all},
         {OC_HELLO_STOPS, m->stop_by_ns != 0},
         {OC_HELLO_HIDES, m->r->layout != NULL && m->r->layout->hides},
         {OC_HELLO_FALLBACK, m->fallback || (m->had_fallback && !oc_has_table(m))},

@@ -96,6 +96,9 @@ static bool awaits_copies(const struct oc_table *t, const struct oc_row *row) {
     if (!row->up || row->presence != OC_PRESENCE_CATCHING_UP || row->out_epoch == 0) {
         return false;
     }
+    if (t->head.factor == 1 && row->replaces) { /* its hints have overflowed */
+        return true;
+    }
     oc_table_each (member, t) {
         const struct oc_row *other = &member->row;
 
@@ -278,6 +281,7 @@ static void publish_layout(struct oc_members *m) {
     if (l->steady || m->fallback) {
         m->copied_generation = l->generation; /* nobody needs a copy */
     }
+    m->took_all = m->took_all || l->steady;
     if (gained && l->factor > 1) {
         oc_self_step(m, OC_SELF_LOST_RANGES);
     }
