@@ -12,8 +12,10 @@
 
 /* Tells the main thread that the manager cannot join its cluster. */
 #define SIGNAL_FAILED SIGUSR1
-#define WATCH_MS      1000
-#define REPORT_NS     (10 * OC_NS_PER_S)
+/* From `orbitkv run`, whose container may be about to end. */
+#define SIGNAL_STANDBY SIGUSR2
+#define WATCH_MS       1000
+#define REPORT_NS      (10 * OC_NS_PER_S)
 
 static _Atomic bool join_failed;
 
@@ -108,6 +110,8 @@ static int serve(struct oc_kv_manager *m, struct orbitkv_options *v, const sigse
         signum = oc_wait_signal(signals, WATCH_MS);
         if (signum == SIGHUP) {
             oc_kv_manager_reload(m);
+        } else if (signum == SIGNAL_STANDBY) {
+            oc_kv_manager_stand_by(m);
         }
         oc_kv_manager_renew(m);
         if (signum == 0 && m->cfg.awaits_ip && orbitkv_config_find_ip(v)) {
@@ -142,6 +146,8 @@ int main(int argc, char **argv) {
     oc_log_set_level((enum oc_log_level)values.log_level);
     oc_log_set_format((enum oc_log_format)values.log_format);
     oc_block_signals(&signals, SIGNAL_FAILED);
+    (void)sigaddset(&signals, SIGNAL_STANDBY); /* valid arguments, here and below */
+    (void)pthread_sigmask(SIG_BLOCK, &signals, NULL);
     oc_supervise();
     oc_raise_limits();
     warn_of_unknown_variables(&o);
@@ -157,6 +163,7 @@ int main(int argc, char **argv) {
     /* SIGTERM stays blocked. Wrappers such as timeout(1) send it to the process and then to its
      * group, and an exit on the second one would leave the node id registered. */
     (void)sigdelset(&signals, SIGTERM); /* valid arguments */
+    (void)sigdelset(&signals, SIGNAL_STANDBY);
     oc_accept_second_signal(&signals);
     if (!oc_kv_manager_stop(&manager)) {
         oc_log(OC_LOG_ERROR, "the shutdown did not finish in time");

@@ -1,29 +1,25 @@
-"""`orbitkv run` as the process whose end is the end of its container.
+"""`orbitkv run` in a container, which may end with the engine.
 
-The kernel then kills the manager, so `run` stays as the engine's parent, and stops the manager in
-order after the engine.
+The kernel then kills the manager, so `run` stays as the engine's parent, and has the manager's
+blocks migrate after the engine has ended.
 """
 
 from __future__ import annotations
 
 import contextlib
 import ctypes
-import enum
 import os
 import re
 import signal
 from collections.abc import Callable
 from pathlib import Path
-from typing import NamedTuple, NoReturn
+from typing import NoReturn
 
-# These exit with their only child.
-_INITS = ("tini", "docker-init", "podman-init", "dumb-init", "catatonit")
-# These keep a machine or an idle container running, and pass no signal on.
-_KEEPERS = ("systemd", "init", "sleep", "tail")
-_SHELLS = ("sh", "ash", "dash", "bash", "zsh")
-_WRAPPERS = ("uv", "timeout", "supervisord", "runsv", "runsvdir", "s6-supervise")
 _HOST_PID_NAMESPACE = "pid:[4026531836]"
-_MAX_ANCESTORS = 8
+# What runtimes leave in a container, even if it shares the host's processes.
+_RUNTIME_FILES = ("/.dockerenv", "/run/.containerenv")
+_RUNTIME_VARIABLES = ("KUBERNETES_SERVICE_HOST", "container")
+_MAX_ANCESTORS = 64
 _PR_SET_PDEATHSIG = 1
 _SI_KERNEL = 0x80
 _PASSED_ON = {
@@ -38,23 +34,9 @@ _PASSED_ON = {
 }
 
 
-class Role(enum.Enum):
-    GUEST = enum.auto()  # The host outlives it.
-    MAIN = enum.auto()  # The container ends with it.
-    SERVICE = enum.auto()  # A container's script or supervisor runs it, and SIGTERM means the end.
-
-
-class _Process(NamedTuple):
-    name: str
-    parent: int
-    handles_sigterm: bool
-
-
-def _process(pid: int) -> _Process:
+def _status(pid: int, field: str) -> str:
     text = Path(f"/proc/{pid}/status").read_text(errors="replace")
-    fields = dict(re.findall(r"^(\w+):\s*(.*)$", text, re.M))
-    handled = int(fields["SigCgt"], 16) >> (signal.SIGTERM - 1) & 1
-    return _Process(fields["Name"], int(fields["PPid"]), bool(handled))
+    return str(dict(re.findall(r"^(\w+):\s*(.*)$", text, re.M))[field])
 
 
 def _has_terminal() -> bool:
@@ -65,42 +47,46 @@ def _has_terminal() -> bool:
     return True
 
 
-def _is_command_of(init: _Process) -> bool:
-    """An init also adopts orphans, as from `ssh HOST 'orbitkv run ... &'`. It gives only its
-    command a process group in its own session, and dumb-init a session or else its own group."""
-    if init.name == "dumb-init":
-        return os.getsid(0) == os.getpid() or os.getpgrp() == os.getpgid(1)
-    return os.getpgrp() == os.getpid() and os.getsid(0) == os.getsid(1)
+def _is_in_container() -> bool:
+    if any(map(os.path.exists, _RUNTIME_FILES)) or any(map(os.environ.get, _RUNTIME_VARIABLES)):
+        return True
+    try:
+        return os.readlink("/proc/self/ns/pid") != _HOST_PID_NAMESPACE
+    except OSError:
+        return False
 
 
-def _role_below(first: _Process) -> Role:
+def _controls_jobs(pid: int) -> bool:
+    """An interactive shell cannot be suspended, unlike an init that runs one command."""
+    return bool(int(_status(pid, "SigIgn"), 16) >> (signal.SIGTSTP - 1) & 1)
+
+
+def _has_entered() -> bool:
+    """As by `docker exec`: it has the mounts of process 1, but does not descend from it."""
     pid = os.getppid()
-    if pid == 0:  # The runtime has started it: in a pod that shares its processes, or by `exec`.
-        return Role.SERVICE if first.name == "pause" and not _has_terminal() else Role.GUEST
-    if pid == 1 and first.name.startswith(_INITS):
-        return Role.MAIN if _is_command_of(first) else Role.GUEST
-    if first.name in _KEEPERS or _has_terminal():
-        return Role.GUEST
     for _ in range(_MAX_ANCESTORS):
-        ancestor = _process(pid)
-        # A shell without a trap does not wait for us when the container stops.
-        if ancestor.name in _SHELLS and not ancestor.handles_sigterm:
-            return Role.GUEST
-        if pid == 1:
-            return Role.SERVICE
-        if ancestor.parent == 0 or ancestor.name not in _SHELLS + _WRAPPERS:
-            return Role.GUEST
-        pid = ancestor.parent
-    return Role.GUEST
+        if pid <= 1:
+            break
+        pid = int(_status(pid, "PPid"))
+    if pid != 0:
+        return False
+    # Each mount has an id of its own in every namespace.
+    ours, theirs = (Path(f"/proc/{each}/mountinfo").read_bytes() for each in ("self", 1))
+    return ours.partition(b" ")[0] == theirs.partition(b" ")[0]
 
 
-def role() -> Role:
+def may_end_with_us() -> bool:
+    """Whether a container may end when this process does. A wrong yes only costs seconds."""
     if os.getpid() == 1:
-        return Role.MAIN
-    with contextlib.suppress(OSError, KeyError, ValueError):
-        if os.readlink("/proc/self/ns/pid") != _HOST_PID_NAMESPACE:
-            return _role_below(_process(1))
-    return Role.GUEST
+        return True
+    if not _is_in_container():
+        return False
+    try:
+        if _has_terminal():
+            return os.getppid() == 1 and not _controls_jobs(1)
+        return not _has_entered()
+    except (OSError, KeyError, ValueError):
+        return not _has_terminal()
 
 
 def hold_signals() -> None:
@@ -130,10 +116,14 @@ def _guard_group(engine: int) -> int | None:
     return writer
 
 
-def run_engine(become_engine: Callable[[], NoReturn]) -> tuple[int, bool]:
-    """Returns the engine's exit status as a shell gives it, and whether SIGTERM has come."""
+def run_engine(
+    become_engine: Callable[[], NoReturn],
+    on_started: Callable[[], None],
+    on_sigterm: Callable[[], None],
+) -> int:
+    """Returns the engine's exit status as a shell gives it. `on_started` follows the last fork."""
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    shares_terminal, was_terminated = _has_terminal(), False
+    shares_terminal = _has_terminal()
     if (engine := os.fork()) == 0:
         try:
             if not shares_terminal:  # A signal to our whole group must reach it only once.
@@ -146,9 +136,11 @@ def run_engine(become_engine: Callable[[], NoReturn]) -> tuple[int, bool]:
         finally:
             os._exit(1)
     guard = None if shares_terminal else _guard_group(engine)
+    on_started()
     while True:
         info = signal.sigwaitinfo({*_PASSED_ON, signal.SIGCHLD})
-        was_terminated = was_terminated or info.si_signo == signal.SIGTERM
+        if info.si_signo == signal.SIGTERM:
+            on_sigterm()
         # A terminal has sent its signals to the engine too.
         if info.si_signo != signal.SIGCHLD and not (shares_terminal and info.si_code == _SI_KERNEL):
             os.kill(engine, info.si_signo)
@@ -159,4 +151,4 @@ def run_engine(become_engine: Callable[[], NoReturn]) -> tuple[int, bool]:
             if guard is not None:
                 os.write(guard, b"!")  # We hold its other end too, so this cannot fail.
             code = os.waitstatus_to_exitcode(status)
-            return (code if code >= 0 else 128 - code), was_terminated
+            return code if code >= 0 else 128 - code

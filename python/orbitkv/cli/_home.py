@@ -17,6 +17,7 @@ import subprocess
 import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import BinaryIO
 
 from .._client.cache import DEFAULT_SOCKET
 from . import _local, _supervisor
@@ -49,21 +50,19 @@ class Home:
         if engine_socket not in (DEFAULT_SOCKET, _local.OWN_SOCKET):
             path = os.fsencode(os.path.abspath(engine_socket))
             name += f"-{hashlib.sha256(path).hexdigest()[:8]}"
-        self.log = Path(DEFAULT_SOCKET).with_name(f"{name}.log")
+        self.log = Path(_local.FOLDER, f"{name}.log")
         self._control = str(self.log.with_suffix(".control"))
 
     def start(self, command: Sequence[str], env: Mapping[str, str]) -> bool:
         """False if an earlier manager or its supervisor still runs."""
-        with os.fdopen(_open(self.log), "ab") as log:
+        with os.fdopen(_open(self.log), "ab") as log, contextlib.ExitStack() as files:
             try:
                 fcntl.flock(log, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
                 return False
-            if earlier := self._read(end=True):  # It may tell why the last manager has ended.
-                with os.fdopen(_open(self.log.with_suffix(".log.1")), "wb") as copy:
-                    copy.truncate(0)
-                    copy.write(earlier.encode())
-            log.truncate(0)
+            older = _open(self.log.with_suffix(".log.1"))
+            files.callback(os.close, older)
+            _supervisor.rotate(log.fileno(), older)  # It may tell why the last manager has ended.
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(self._control)
             with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
@@ -72,12 +71,12 @@ class Home:
                 listener.listen()
                 script = [sys.executable, "-I", "-S", _supervisor.__file__]
                 subprocess.run(
-                    [*script, str(listener.fileno()), self.socket, *command],
+                    [*script, str(listener.fileno()), str(older), self.socket, *command],
                     stdin=subprocess.DEVNULL,
                     stdout=subprocess.DEVNULL,
                     stderr=log,
                     env=env,
-                    pass_fds=[listener.fileno()],
+                    pass_fds=[listener.fileno(), older],
                     start_new_session=True,
                     check=False,
                 )
@@ -108,9 +107,15 @@ class Home:
             link.recv(1)
         return True
 
+    def open_engines_lock(self) -> int:
+        return _open(self.log.with_suffix(".engines"))
+
+    def open_log(self) -> BinaryIO:
+        return os.fdopen(_open(self.log), "rb")
+
     def _read(self, end: bool = False) -> str:
         """Its beginning, which tells how the start went, or its end. It is only ever quoted."""
-        with os.fdopen(_open(self.log), "rb") as log:
+        with self.open_log() as log:
             if end:
                 log.seek(max(os.fstat(log.fileno()).st_size - _LOG_BYTES, 0))
             return log.read(_LOG_BYTES).decode(errors="replace")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import getpass
 import json
 import os
@@ -34,7 +35,8 @@ _ENGINE_VARIABLES = ("CUDA_VISIBLE_DEVICES", "NOTIFY_SOCKET", "WATCHDOG_USEC", "
 
 
 def say(text: str) -> None:
-    print(f"OrbitKV: {printable(text)}", file=sys.stderr, flush=True)
+    with contextlib.suppress(OSError):  # Nobody may be reading any more.
+        os.write(2, f"OrbitKV: {printable(text)}\n".encode(errors="replace"))
 
 
 def flag_value(flags: Sequence[str], name: str) -> str | None:
@@ -53,6 +55,8 @@ def choose_socket() -> str:
     try:
         is_ours = os.geteuid() in (0, os.lstat(DEFAULT_SOCKET).st_uid)
     except OSError:
+        if _local.is_tmp_read_only() and not _has_container() and not _has_service():
+            return _local.OWN_SOCKET
         return DEFAULT_SOCKET
     found = _local.ask(DEFAULT_SOCKET)
     if (found.accepts_us or found.uid == os.geteuid()) if found else is_ours:
@@ -79,7 +83,8 @@ class HostManager:
         else:
             say(f"using this host's manager, which has a pool of {size(_pool_bytes(local))}")
             self._compare(local)
-        if problem := local.facts.get("problem"):
+        # One that has left etcd with the last engine joins again for the next.
+        if (problem := local.facts.get("problem")) and not local.facts.get("on_standby"):
             say(f"warning: the manager's pool serves, but it is not ready: {problem}")
 
     def _start_or_await(self) -> Local:
@@ -189,12 +194,20 @@ def version_warning(running: str) -> str | None:
     return _version_warning(running, _ask_program([]))
 
 
+def _has_container() -> bool:
+    return os.path.isdir("/run/orbitkv")
+
+
+def _has_service() -> bool:
+    units = (f"{folder}/systemd/system/{PROGRAM}@.service" for folder in _UNIT_FOLDERS)
+    return os.path.isdir("/run/systemd/system") and any(map(os.path.exists, units))
+
+
 def _refuse_beside_service() -> None:
     """A manager of ours would take the socket and the memory of one that is restarting."""
-    if os.path.isdir("/run/orbitkv"):
+    if _has_container():
         raise Failure("/run/orbitkv belongs to a manager's container, which does not answer")
-    units = (f"{folder}/systemd/system/{PROGRAM}@.service" for folder in _UNIT_FOLDERS)
-    if os.path.isdir("/run/systemd/system") and any(map(os.path.exists, units)):
+    if _has_service():
         raise Failure(
             "the manager is installed as a service, but does not answer. Start it with "
             f"`sudo systemctl enable --now {PROGRAM}@{getpass.getuser()}`"

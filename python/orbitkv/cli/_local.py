@@ -15,8 +15,14 @@ from typing import Any
 from .._client.cache import DEFAULT_SOCKET
 
 SOCKET_VARIABLE = "ORBITKV_BOOTSTRAP_SOCKET"
-# For a user who finds the default path taken by another.
-OWN_SOCKET = DEFAULT_SOCKET.replace(".sock", f"-uid{os.geteuid()}.sock")
+_DEFAULT_FOLDER, _DEFAULT_NAME = os.path.split(DEFAULT_SOCKET)
+# For the files of `orbitkv run`. All of a host's commands must agree on it, and TMPDIR often
+# differs between them, so it is the second choice.
+FOLDER = _DEFAULT_FOLDER
+if not os.access(FOLDER, os.W_OK) and os.path.isabs(os.environ.get("TMPDIR", "")):
+    FOLDER = os.environ["TMPDIR"]
+# For a user who cannot have the default path.
+OWN_SOCKET = os.path.join(FOLDER, _DEFAULT_NAME.replace(".sock", f"-uid{os.geteuid()}.sock"))
 IMAGE_SOCKET = "/run/orbitkv/manager.sock"
 _TIMEOUT_S = 3
 # From src/proto/orbitkv_channel.proto: a Control with an empty Describe, and fields of Welcome.
@@ -45,6 +51,11 @@ class Local:
         host = self.facts["http_addr"].rpartition(":")[0]
         host = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "[::]": "[::1]"}.get(host, host)
         return f"{host}:{self.facts['http_port']}"
+
+
+def is_tmp_read_only() -> bool:
+    """And TMPDIR takes its place."""
+    return FOLDER != _DEFAULT_FOLDER
 
 
 def peer_of(link: socket.socket) -> tuple[int, int]:

@@ -4,7 +4,7 @@ usage: orbitkv run [MANAGER_FLAG...] -- vllm serve MODEL [FLAG...]
        orbitkv run [MANAGER_FLAG...] -- python -m sglang.launch_server --model-path MODEL [FLAG...]
 
 It adds the adapter's flags, prints them, and replaces itself with the engine. The manager outlives
-the engine, until `orbitkv stop`. As a container's command, it stops the manager after the engine.
+the engine, until `orbitkv stop`. In a container, its blocks migrate when the last engine ends.
 None is started if you name only a socket, or if the manager is installed as a service.
 
 `orbitkv-cache-manager --help` lists the manager's flags, such as:
@@ -15,7 +15,6 @@ None is started if you name only a socket, or if the manager is installed as a s
 
 from __future__ import annotations
 
-import contextlib
 import os
 import shlex
 import shutil
@@ -25,16 +24,14 @@ from typing import NoReturn
 
 from .._client.cache import DEFAULT_SOCKET
 from .._client.errors import Error
-from . import _container, _host_manager, _stop
-from ._container import Role
+from . import _container, _host_manager, _last_engine
 from ._engine_flags import Command
 from ._host_manager import HostManager, say
 from ._local import SOCKET_VARIABLE
+from ._log_relay import LogRelay
 from ._manager import Failure, printable
 
 _HELP = {"-h", "--help"}
-# With the default drain timeout of 20 s, a container ends within the 30 s that Kubernetes allows.
-_BEYOND_DRAIN_S = 7
 
 
 class _TerminatedError(BaseException):
@@ -94,24 +91,23 @@ def _on_sigterm(*_: object) -> None:
     raise _TerminatedError
 
 
-def _run_in_container(manager: HostManager, command: Command, role: Role) -> int:
+def _run_in_container(manager: HostManager, command: Command) -> int:
+    presence, relay = _last_engine.Presence(manager.home), LogRelay(manager.home)
     try:
         signal.signal(signal.SIGTERM, _on_sigterm)
         _ensure(manager)
-        if not manager.is_ours:
+        if not manager.is_ours and not manager.home.state():  # It runs elsewhere, if at all.
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
             _become(command)
         _container.hold_signals()
-        code, was_terminated = _container.run_engine(lambda: _become(command))
+        code = _container.run_engine(lambda: _become(command), relay.start, presence.end)
     except _TerminatedError:
-        code, was_terminated = 128 + signal.SIGTERM, True
-    if manager.is_ours and (role == Role.MAIN or was_terminated):
-        with contextlib.suppress(OSError):  # Nobody may be reading any more.
-            say("stopping the manager")
-        try:
-            _stop.stop(manager.home.socket, _BEYOND_DRAIN_S)
-        except (Failure, OSError) as error:
-            say(f"warning: {error}")
+        code = 128 + signal.SIGTERM
+    try:
+        _last_engine.prepare_for_the_end(manager, presence)
+    except (Failure, OSError) as error:
+        say(f"warning: {error}")
+    relay.finish()
     return code
 
 
@@ -132,8 +128,8 @@ def main(words: list[str]) -> int:
         return 2
     asks_for_help = _HELP & {word.partition("=")[0] for word in engine}
     if not asks_for_help and (manager := _choose_manager(flags, command)):
-        if (role := _container.role()) != Role.GUEST:
-            return _run_in_container(manager, command, role)
+        if _container.may_end_with_us():
+            return _run_in_container(manager, command)
         _ensure(manager)
         if manager.home.state():
             say("the manager outlives the engine; `orbitkv stop` stops it")

@@ -24,7 +24,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_socket_argument(parser)
 
 
-def _has_ended(pid: int) -> bool:
+def has_ended(pid: int) -> bool:
     try:
         state = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[0]
         return state == b"Z" and len(os.listdir(f"/proc/{pid}/task")) == 1
@@ -54,7 +54,7 @@ def stop(named_socket: str | None, beyond_drain_s: float) -> bool:
     except ProcessLookupError:
         return True
     deadline_s = time.monotonic() + timeout_s
-    while not _has_ended(local.pid):
+    while not has_ended(local.pid):
         if time.monotonic() > deadline_s:
             raise late
         time.sleep(_POLL_S)

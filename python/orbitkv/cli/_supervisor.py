@@ -1,6 +1,6 @@
 """Runs a manager for `orbitkv run`, and starts it again after a crash.
 
-usage: python -I -S _supervisor.py LISTENING_FD ENGINE_SOCKET MANAGER [FLAG...]
+usage: python -I -S _supervisor.py LISTENING_FD OLDER_LOG_FD ENGINE_SOCKET MANAGER [FLAG...]
 
 It is a script that imports only the standard library, so it stays small and survives an upgrade of
 the package. A client sends one byte, STATE or STOP, and gets a packet: RUNNING or WAITING. After
@@ -25,6 +25,8 @@ _HOUR_S = 3600
 _BAD_USAGE = 2
 _POLL_S = 0.2  # until the manager listens
 _MAX_STOPPERS = 64
+LOG_BYTES = 8 << 20
+_LOG_CHECK_S = 1
 
 
 def pause_s(restarts_s: list[float], now_s: float) -> float:
@@ -35,13 +37,25 @@ def pause_s(restarts_s: list[float], now_s: float) -> float:
     return float(2 ** len(recent))
 
 
+def rotate(log: int, older: int) -> None:
+    """Moves the end of a log into the older one. Its writers append, so they need not know."""
+    if size := os.fstat(log).st_size:
+        with contextlib.suppress(OSError):  # The disk may be full.
+            os.ftruncate(older, 0)
+            os.write(older, os.pread(log, LOG_BYTES, max(size - LOG_BYTES, 0)))
+        os.ftruncate(log, 0)
+
+
 def _log(text: str) -> None:
     with contextlib.suppress(OSError):  # The disk may be full.
         os.write(2, f"orbitkv run: {text}\n".encode(errors="replace"))
 
 
 class _Supervisor:
-    def __init__(self, listener: socket.socket, engine_socket: str, command: list[str]) -> None:
+    def __init__(
+        self, listener: socket.socket, older_log: int, engine_socket: str, command: list[str]
+    ) -> None:
+        self._older_log = older_log
         self._listener, self._engine_socket, self._command = listener, engine_socket, command
         self._stoppers: list[socket.socket] = []
         self._has_listened = False
@@ -73,7 +87,10 @@ class _Supervisor:
             return 1
         is_stopping = False
         while manager.poll() is None:
-            self._serve(RUNNING, None if self._has_listened else _POLL_S)
+            self._serve(RUNNING, _LOG_CHECK_S if self._has_listened else _POLL_S)
+            with contextlib.suppress(OSError):
+                if os.fstat(2).st_size > LOG_BYTES:
+                    rotate(2, self._older_log)
             self._has_listened = self._has_listened or self._probe() is None
             if self._stoppers and not is_stopping:
                 is_stopping = True
@@ -93,7 +110,7 @@ class _Supervisor:
             return error
         return None
 
-    def _serve(self, state: bytes, timeout_s: float | None) -> None:
+    def _serve(self, state: bytes, timeout_s: float) -> None:
         """Returns after one client, when the manager ends, or at the timeout."""
         ready = select.select([self._listener.fileno(), self._child_ended], [], [], timeout_s)[0]
         if self._child_ended in ready:
@@ -112,7 +129,7 @@ def main() -> None:
     if os.fork() != 0:  # An engine may kill its descendants when it stops.
         os._exit(0)
     signal.pthread_sigmask(signal.SIG_SETMASK, [])
-    supervisor = _Supervisor(listener, sys.argv[2], sys.argv[3:])
+    supervisor = _Supervisor(listener, int(sys.argv[2]), sys.argv[3], sys.argv[4:])
     supervisor.run()
     with contextlib.suppress(OSError):
         os.unlink(listener.getsockname())

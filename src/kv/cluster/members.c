@@ -232,7 +232,7 @@ static void set_metric(struct oc_metrics *metrics, unsigned id, unsigned label, 
     oc_metrics_set(metrics, id, oc_metrics_series(metrics, id, label, 0, 0), (int64_t)value);
 }
 
-static bool awaits_successors(const struct oc_kv_members *m) {
+bool oc_kv_members_awaits_successors(const struct oc_kv_members *m) {
     const struct oc_kv_placement_record *record = &m->machine.placement;
     struct oc_kv_hosts successors;
 
@@ -247,7 +247,7 @@ static bool awaits_successors(const struct oc_kv_members *m) {
 static void on_handover(struct oc_timer *timer) {
     struct oc_kv_members *m = OC_CONTAINER(timer, struct oc_kv_members, handover.timer);
 
-    if (awaits_successors(m) && oc_mono_ns() < m->handover.deadline_ns) {
+    if (oc_kv_members_awaits_successors(m) && oc_mono_ns() < m->handover.deadline_ns) {
         return;
     }
     oc_timer_stop(timer);
@@ -343,7 +343,7 @@ void oc_kv_members_start(struct oc_kv_members *m) {
 
 void oc_kv_members_stop(struct oc_kv_members *m, void (*stopped)(void *arg), void *arg) {
     OC_CHECK(m->stopped == NULL && stopped != NULL);
-    if (awaits_successors(m)) {
+    if (oc_kv_members_awaits_successors(m)) {
         oc_log(OC_LOG_WARN,
                "stopping before other members have taken the catalog; raise --drain-timeout-secs");
     }
@@ -351,6 +351,24 @@ void oc_kv_members_stop(struct oc_kv_members *m, void (*stopped)(void *arg), voi
     m->stopped_arg = arg;
     oc_timer_stop(&m->failover_timer);
     run(m, OC_KV_MEMBERSHIP_STOP, NULL);
+}
+
+bool oc_kv_members_is_awaited(const struct oc_kv_members *m) {
+    return oc_kv_membership_is_awaited(&m->machine);
+}
+
+void oc_kv_members_leave(struct oc_kv_members *m) {
+    OC_CHECK(oc_kv_members_is_awaited(m));
+    run(m, OC_KV_MEMBERSHIP_LEAVE, NULL);
+}
+
+bool oc_kv_members_has_left(const struct oc_kv_members *m) {
+    return m->machine.phase == OC_KV_PHASE_AWAY && m->machine.old_lease == 0;
+}
+
+void oc_kv_members_return(struct oc_kv_members *m) {
+    oc_kv_membership_return(&m->machine);
+    set_timer(m, 0);
 }
 
 void oc_kv_members_free(struct oc_kv_members *m) {

@@ -49,6 +49,15 @@ void oc_kv_members_start(struct oc_kv_members *m);
 void oc_kv_members_stop(struct oc_kv_members *m, void (*stopped)(void *arg), void *arg);
 void oc_kv_members_free(struct oc_kv_members *m); /* after `stopped` */
 
+/* Whether the others' drops wait for this manager now. */
+bool oc_kv_members_is_awaited(const struct oc_kv_members *m);
+/* Only then: says goodbye and revokes the lease, as a stop does. It calls `changed`. */
+void oc_kv_members_leave(struct oc_kv_members *m);
+bool oc_kv_members_has_left(const struct oc_kv_members *m); /* and the lease is revoked */
+void oc_kv_members_return(struct oc_kv_members *m);         /* registers again after that */
+/* Whether it is drained, and other members have yet to take its shards. */
+bool oc_kv_members_awaits_successors(const struct oc_kv_members *m);
+
 /* Whether new remote work is allowed now: we are registered and not fenced, the view is complete,
  * and less than half of the acknowledged TTL has passed. */
 bool oc_kv_members_admits(const struct oc_kv_members *m);

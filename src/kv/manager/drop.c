@@ -208,6 +208,9 @@ static int check_etcd(const struct oc_kv_dropper *d, struct oc_kv_drop *drop, ui
     if (recorded && drop->revision == 0 && oc_kv_members_drops(d->members, &keys)) {
         drop->revision = keys->revision;
     }
+    if (d->has_left && now_ns < drop->deadline_ns) {
+        return OC_AGAIN;
+    }
     if (predecessor_ns == 0 && !oc_kv_members_admits(d->members)) {
         return oc_error_set(err, OC_E_PRECONDITION,
                             "dropped on this manager, but it is not registered in etcd, so others "
@@ -448,6 +451,9 @@ void oc_kv_dropper_members_changed(struct oc_kv_dropper *d) {
     oc_kv_dropper_learn(d, &d->record.parts);
     if (outgrows_older_members(d)) {
         epochs_changed(d);
+    }
+    if (d->record.state == OC_KV_DROPS_COMPLETE && oc_kv_members_is_awaited(d->members)) {
+        d->has_left = false;
     }
     release_withheld(d);
     oc_kv_drop_peers_prune(d);

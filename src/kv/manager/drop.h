@@ -27,6 +27,8 @@ struct oc_kv_dropper {
     struct oc_kv_drop_file *file;
     uint64_t dropped_models[4]; /* the last ones that had namespaces here, as in a reply */
     uint64_t started_ns;
+    /* The owner sets it before a goodbye. It ends when the drops have been read again. */
+    bool has_left;
     bool stopped;
 };
 

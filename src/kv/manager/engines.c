@@ -333,3 +333,13 @@ void oc_kv_engines_done(struct oc_kv_engines *e) {
     free(e->buffer);
     free(e->pieces);
 }
+
+void oc_kv_engines_set_access(struct oc_kv_engines *e, enum oc_kv_engines_access access) {
+    if (e->access == access) {
+        return;
+    }
+    e->access = access;
+    oc_list_each (it, &e->sessions) {
+        oc_kv_engines_wake(e, &OC_CONTAINER(it, struct oc_kv_session, link)->polled_link);
+    }
+}

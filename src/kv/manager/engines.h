@@ -11,6 +11,13 @@
 #include "kv/manager/cache/cache.h"
 #include "kv/manager/tenants.h"
 
+/* A manager that may have missed a drop serves no block. */
+enum oc_kv_engines_access {
+    OC_KV_ENGINES_SERVED,
+    OC_KV_ENGINES_WAIT, /* their requests are not read */
+    OC_KV_ENGINES_MISS, /* their requests for blocks are refused as unavailable */
+};
+
 struct oc_kv_engines {
     /* Set by the owner. */
     struct oc_loop *loop;
@@ -25,7 +32,10 @@ struct oc_kv_engines {
     /* The JSON text of Welcome.description, to be freed; NULL without memory. May be NULL. */
     char *(*describe)(void *arg, uint8_t tenant);
     void *describe_arg;
+    void (*on_greeting)(void *arg); /* an engine has connected; may be NULL */
+    void *on_greeting_arg;
 
+    enum oc_kv_engines_access access;
     struct oc_list sessions;
     struct oc_list polled; /* sessions that are served at the end of each loop iteration */
     size_t session_count;
@@ -66,6 +76,8 @@ int oc_kv_engines_open(struct oc_kv_engines *e, const char *path, const char *ot
 /* Removes the socket and closes every session. Calls `stopped` when their copies have ended. */
 void oc_kv_engines_stop(struct oc_kv_engines *e, void (*stopped)(void *arg), void *arg);
 void oc_kv_engines_done(struct oc_kv_engines *e);
+
+void oc_kv_engines_set_access(struct oc_kv_engines *e, enum oc_kv_engines_access access);
 
 /* For sessions: serve this one at the end of the loop iteration. */
 void oc_kv_engines_wake(struct oc_kv_engines *e, struct oc_list *polled_link);

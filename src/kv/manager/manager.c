@@ -299,6 +299,7 @@ static int start_serving(void *arg, struct oc_error *err) {
     oc_kv_cache_start(&m->cache, m->loop, m->cfg.queue);
     oc_kv_hints_start(&m->cache.hints, m->cache.store, m->loop, m->cfg.retain_limit_bytes);
     oc_kv_census_taker_init(&m->census, m->loop, &m->cache.demand, &m->engines);
+    oc_kv_standby_init(&m->standby, m);
     oc_kv_questions_init(&m->questions, m->loop);
     oc_kv_events_start(&m->events, m->loop, m->cache.store);
     int r = oc_kv_engines_open(&m->engines, m->cfg.socket_path, m->cfg.other_socket_path, err);
@@ -582,6 +583,16 @@ void oc_kv_manager_reload(struct oc_kv_manager *m) {
 
 /* ---- stop ---- */
 
+static int begin_standby(void *standby, struct oc_error *err) {
+    (void)err; /* cannot fail */
+    oc_kv_standby_begin(standby);
+    return 0;
+}
+
+void oc_kv_manager_stand_by(struct oc_kv_manager *m) {
+    (void)oc_workers_run(m->control, 0, begin_standby, &m->standby, NULL); /* cannot fail */
+}
+
 static void stop_engines(void *arg, unsigned index) {
     struct oc_kv_manager *m = arg;
 
@@ -621,11 +632,12 @@ static void hand_over(void *arg, unsigned index) {
 
     (void)index; /* there is one */
     m->stopping = true;
+    oc_kv_standby_stop(&m->standby);
     m->handover_deadline_ns = oc_mono_ns() + m->cfg.drain_ms * OC_NS_PER_MS;
     if (m->transfer.members != NULL && m->cfg.drain_ms > 0) {
         oc_kv_members_set_drained(m->transfer.members, true);
     }
-    if (oc_kv_pooler_on(&m->pooler) && m->cfg.drain_ms > 0) {
+    if (oc_kv_pooler_on(&m->pooler) && m->cfg.drain_ms > 0 && !m->standby.has_left) {
         oc_kv_drain_start(&m->pooler, m->cfg.drain_ms, oc_workers_finished, m->control);
     } else {
         oc_workers_finished(m->control);
@@ -643,6 +655,8 @@ static void hand_over_rest(void *arg, unsigned index) {
 }
 
 static void await_successors(struct oc_kv_manager *m, uint64_t deadline_ns) {
+    m->handover_deadline_ns = oc_kv_successors_deadline_ns(m, m->handover_deadline_ns);
+    deadline_ns = oc_kv_successors_deadline_ns(m, deadline_ns);
     if (m->transfer.members != NULL) {
         oc_kv_members_await_successors(m->transfer.members, deadline_ns, oc_workers_finished,
                                        m->control);

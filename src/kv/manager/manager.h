@@ -15,6 +15,7 @@
 #include "kv/pooling/gaps.h"
 #include "kv/pooling/pooler.h"
 #include "kv/manager/stage.h"
+#include "kv/manager/standby.h"
 #include "kv/transfer/fetch.h"
 #include "kv/transfer/transports.h"
 #include "server/watchdog.h"
@@ -91,6 +92,7 @@ struct oc_kv_manager {
     struct oc_kv_events events;
     struct oc_kv_port http, peer;
     struct oc_kv_questions questions;
+    struct oc_kv_standby standby;
     bool stopping;
     uint64_t handover_deadline_ns; /* of that stop */
 
@@ -122,6 +124,8 @@ void oc_kv_manager_reload(struct oc_kv_manager *m);
 /* Reads the TLS and token files again if they have changed, and tries an HTTP port that was taken.
  * The same thread calls it every second. */
 void oc_kv_manager_renew(struct oc_kv_manager *m);
+/* Begins a standby. On the thread that started it. */
+void oc_kv_manager_stand_by(struct oc_kv_manager *m);
 /* Leaves the cluster and frees everything. False if something did not end in time: then exit. If
  * `transports.te_loaded`, Mooncake's threads and the memory that they use remain: leave by _exit.
  */

@@ -628,6 +628,7 @@ struct op_handler {
                          const struct oc_kv_handle *handle);
     void (*on_set)(struct oc_kv_session *s, const struct oc_kv_request *rq,
                    const struct oc_kv_set_part *parts);
+    bool finds_blocks;
 };
 
 static const struct op_handler operations[] = {
@@ -639,17 +640,17 @@ static const struct op_handler operations[] = {
     [OC_KV_OP_FINISH] = {.without_result = finish},
     [OC_KV_OP_CLOSE_MEMORY] = {.on_session = close_memory},
     [OC_KV_OP_END_RETENTION] = {.on_session = end_retention},
-    [OC_KV_OP_LOOKUP] = {.on_namespace = lookup},
-    [OC_KV_OP_QUERY] = {.on_namespace = query},
+    [OC_KV_OP_LOOKUP] = {.on_namespace = lookup, .finds_blocks = true},
+    [OC_KV_OP_QUERY] = {.on_namespace = query, .finds_blocks = true},
     [OC_KV_OP_SAVE] = {.on_namespace = save},
-    [OC_KV_OP_RESTORE] = {.on_namespace = restore},
+    [OC_KV_OP_RESTORE] = {.on_namespace = restore, .finds_blocks = true},
     [OC_KV_OP_DROP] = {.on_namespace = drop},
     [OC_KV_OP_LAST_DROP] = {.on_namespace = last_drop},
-    [OC_KV_OP_FIND] = {.on_set = find_set},
-    [OC_KV_OP_LEASE] = {.on_set = lease_set},
-    [OC_KV_OP_RETAIN] = {.on_set = retain},
+    [OC_KV_OP_FIND] = {.on_set = find_set, .finds_blocks = true},
+    [OC_KV_OP_LEASE] = {.on_set = lease_set, .finds_blocks = true},
+    [OC_KV_OP_RETAIN] = {.on_set = retain, .finds_blocks = true},
     [OC_KV_OP_BEGIN_HANDOFF] = {.on_set = begin_handoff},
-    [OC_KV_OP_AWAIT_HANDOFF] = {.on_set = await_handoff},
+    [OC_KV_OP_AWAIT_HANDOFF] = {.on_set = await_handoff, .finds_blocks = true},
     [OC_KV_OP_END_HANDOFF] = {.on_set = end_handoff},
     [OC_KV_OP_RESUME_POINT] = {.on_set = mark_resume_point},
     [OC_KV_OP_FEED_FIND] = {.on_set = find_for_feed},
@@ -682,6 +683,8 @@ static void run_on_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
 int oc_kv_session_execute(struct oc_kv_session *s, const struct oc_kv_request *rq,
                           struct oc_error *err) {
     static const struct op_handler unknown = {0};
+    static const struct oc_error behind = {
+        OC_E_UNAVAILABLE, "the manager has left etcd, and must read the drops again"};
     const struct oc_kv_header *h = &rq->header;
     const struct op_handler *op = h->op < OC_ARRAY_LEN(operations) ? &operations[h->op] : &unknown;
 
@@ -695,7 +698,9 @@ int oc_kv_session_execute(struct oc_kv_session *s, const struct oc_kv_request *r
     if (h->op != OC_KV_OP_LOOKUP) {
         s->does_more_than_look_up = true;
     }
-    if (op->on_session != NULL) {
+    if (op->finds_blocks && s->engines->access != OC_KV_ENGINES_SERVED) {
+        refuse(s, h, &behind);
+    } else if (op->on_session != NULL) {
         op->on_session(s, rq);
     } else if (op->on_namespace != NULL) {
         run_on_namespace(s, rq, op);

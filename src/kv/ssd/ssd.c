@@ -437,6 +437,15 @@ void oc_kv_ssd_start(struct oc_kv_ssd *ssd, struct oc_loop *loop) {
     oc_kv_ssd_wake(ssd);
 }
 
+bool oc_kv_ssd_is_flushed(const struct oc_kv_ssd *ssd) {
+    for (size_t i = 0; i < ssd->path_count; i++) {
+        if (ssd->paths[i].write.count > 0) {
+            return false;
+        }
+    }
+    return ssd->index.queued == 0;
+}
+
 void oc_kv_ssd_stop(struct oc_kv_ssd *ssd, void (*stopped)(void *arg), void *arg) {
     if (ssd->path_count > 0) {
         oc_log(OC_LOG_INFO, "flushing the SSD tier", OC_F_U64("queued_blocks", ssd->index.queued));

@@ -28,8 +28,8 @@ bool oc_kv_entry_is_withheld(const struct oc_kv_entry *e) {
     return e->recovered && (e->ns->store->ssd.withheld || e->ns->store->ssd.doubted);
 }
 
-void oc_kv_store_spare_surplus_entries(struct oc_kv_store *s) {
-    s->ssd.spares_surplus = true;
+void oc_kv_store_spare_surplus_entries(struct oc_kv_store *s, bool spare) {
+    s->ssd.spares_surplus = spare;
 }
 
 /* ---- entries ---- */

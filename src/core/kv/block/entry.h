@@ -59,8 +59,8 @@ bool oc_kv_store_withholds_entries(const struct oc_kv_store *s);
 /* The same for good, so nothing waits for them. They keep their place, for a later start. */
 void oc_kv_store_doubt_entries(struct oc_kv_store *s);
 bool oc_kv_entry_is_withheld(const struct oc_kv_entry *e);
-/* From now on, surplus entries are evicted by their age, and not first. */
-void oc_kv_store_spare_surplus_entries(struct oc_kv_store *s);
+/* While it is set, surplus entries are evicted by their age, and not first. */
+void oc_kv_store_spare_surplus_entries(struct oc_kv_store *s, bool spare);
 
 /* An entry without a group, whose time the caller sets. NULL without memory, or if its code is
  * taken. */

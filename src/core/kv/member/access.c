@@ -16,6 +16,18 @@ void oc_kv_membership_set_drained(struct oc_kv_membership *m, bool drained) {
     m->drain.retry = (struct oc_kv_retry){0};
 }
 
+bool oc_kv_membership_is_awaited(const struct oc_kv_membership *m) {
+    return m->phase == OC_KV_PHASE_WATCH || (m->predecessor.is_registered && m->pending.is_written);
+}
+
+void oc_kv_membership_return(struct oc_kv_membership *m) {
+    if (m->phase == OC_KV_PHASE_AWAY) {
+        m->phase = OC_KV_PHASE_READ;
+        m->problem = "registering in etcd again";
+        m->work = (struct oc_kv_retry){0};
+    }
+}
+
 int oc_kv_membership_propose(struct oc_kv_membership *m,
                              const struct oc_kv_placement_record *record, struct oc_error *err) {
     if (m->phase != OC_KV_PHASE_WATCH) {

@@ -95,6 +95,17 @@ static void abandon(const struct step *s, enum oc_kv_membership_phase next, cons
     back_off(s, &m->work);
 }
 
+static void say_goodbye(const struct step *s, enum oc_kv_membership_phase next, const char *why) {
+    struct oc_kv_membership *m = s->m;
+
+    OC_CHECK(m->phase < next);
+    if (is_registered(m) || (m->self.epoch == 0 && m->pending.is_written)) {
+        m->goodbye.is_due = true;
+    }
+    abandon(s, next, why);
+    m->work = (struct oc_kv_retry){0};
+}
+
 static void fence(const struct step *s, enum oc_kv_fence why) {
     if (is_registered(s->m)) {
         s->m->stats.fences[why]++;
@@ -706,11 +717,10 @@ static void on_event(const struct step *s, enum oc_kv_membership_event event,
     bool bound_to_cluster = m->lease != 0 || m->phase == OC_KV_PHASE_GRANT;
 
     if (event == OC_KV_MEMBERSHIP_STOP) {
-        OC_CHECK(m->phase < OC_KV_PHASE_STOPPING);
-        m->goodbye.is_due = is_registered(m) || (m->self.epoch == 0 && m->pending.is_written);
-        abandon(s, OC_KV_PHASE_STOPPING, "shutting down");
-        m->work = (struct oc_kv_retry){0};
+        say_goodbye(s, OC_KV_PHASE_STOPPING, "shutting down");
         m->deadline_ns = s->now_ns + TIMEOUT_NS;
+    } else if (event == OC_KV_MEMBERSHIP_LEAVE) {
+        say_goodbye(s, OC_KV_PHASE_AWAY, "it has left etcd with its last engine, for up to 10 s");
     } else if (m->lease != 0 && s->now_ns >= m->valid_until_ns) {
         fence(s, OC_KV_FENCE_STALLED); /* a late acknowledgement cannot revive the incarnation */
     } else if (event == OC_KV_MEMBERSHIP_TIMER) {

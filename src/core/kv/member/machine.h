@@ -40,6 +40,7 @@ enum oc_kv_membership_phase {
     OC_KV_PHASE_OPEN_WATCH, /* the view is complete; etcd has not confirmed the Watch */
     OC_KV_PHASE_WATCH,      /* the only phase that admits */
     OC_KV_PHASE_FENCED,     /* the first registration has failed */
+    OC_KV_PHASE_AWAY,       /* it says goodbye, and waits for oc_kv_membership_return */
     OC_KV_PHASE_STOPPING,
     OC_KV_PHASE_STOPPED,
 };
@@ -65,6 +66,7 @@ enum oc_kv_membership_event {
     OC_KV_MEMBERSHIP_REPLY, /* to the open request, exactly once, unless it was cancelled */
     OC_KV_MEMBERSHIP_WATCH, /* from the open Watch */
     OC_KV_MEMBERSHIP_STOP,
+    OC_KV_MEMBERSHIP_LEAVE, /* only while oc_kv_membership_is_awaited */
 };
 
 /* To be carried out in this order. */
@@ -159,7 +161,7 @@ struct oc_kv_membership {
     } drain;
     struct {
         char key[2 * OC_KV_NODE_ID_MAX + 32];
-        bool is_due; /* once, before a stop revokes the lease */
+        bool is_due; /* once, before a stop or LEAVE revokes the lease */
     } goodbye;
 
     int64_t lease;           /* 0: none */
@@ -177,7 +179,7 @@ int oc_kv_membership_init(struct oc_kv_membership *m, const struct oc_kv_members
                           struct oc_error *err);
 void oc_kv_membership_done(struct oc_kv_membership *m);
 
-/* `reply` is NULL for TIMER and STOP. `now_ns` is monotonic. */
+/* `reply` is NULL for TIMER, STOP and LEAVE. `now_ns` is monotonic. */
 void oc_kv_membership_step(struct oc_kv_membership *m, enum oc_kv_membership_event event,
                            const struct oc_etcd_reply *reply, uint64_t now_ns,
                            struct oc_kv_membership_effects *ret);
@@ -193,6 +195,11 @@ void oc_kv_membership_set_endpoint(struct oc_kv_membership *m, const char *endpo
 
 /* Makes the next steps publish `drained` of our member, also after a new registration. */
 void oc_kv_membership_set_drained(struct oc_kv_membership *m, bool drained);
+
+/* Whether the others' drops wait for us now: we admit, or have our key under pending/. */
+bool oc_kv_membership_is_awaited(const struct oc_kv_membership *m);
+/* After LEAVE: makes the next steps register a new incarnation. */
+void oc_kv_membership_return(struct oc_kv_membership *m);
 
 /* Whether `drops` is up to date: we admit, or we poll while a predecessor's key remains. */
 bool oc_kv_membership_follows_drops(const struct oc_kv_membership *m);

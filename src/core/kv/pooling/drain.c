@@ -21,7 +21,7 @@
 
 void oc_kv_pooling_begin_stop(struct oc_kv_pooling *p) {
     p->stopping = true;
-    oc_kv_store_spare_surplus_entries(p->store);
+    oc_kv_store_spare_surplus_entries(p->store, true);
     for (size_t i = 0; i < oc_kv_store_share_count(p->store); i++) {
         struct oc_kv_area *ssd = &p->areas[OC_KV_LEVEL_SSD][i];
 
@@ -31,6 +31,18 @@ void oc_kv_pooling_begin_stop(struct oc_kv_pooling *p) {
         }
         ssd->leaves_older = true;
         ssd->stop_clock = oc_kv_area_order(ssd)->clock;
+    }
+}
+
+void oc_kv_pooling_end_stop(struct oc_kv_pooling *p) {
+    p->stopping = p->offers_older = false;
+    p->urgent.all.len = p->urgent.next = p->urgent.end = 0;
+    oc_kv_store_spare_surplus_entries(p->store, false);
+    for (size_t i = 0; i < oc_kv_store_share_count(p->store); i++) {
+        struct oc_kv_area *ssd = &p->areas[OC_KV_LEVEL_SSD][i];
+
+        ssd->recent_bytes = ssd->unreadable_bytes = 0;
+        ssd->leaves_older = false;
     }
 }
 

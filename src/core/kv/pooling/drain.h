@@ -37,8 +37,10 @@ struct oc_kv_probes {
     bool in_outage;      /* of etcd, after which peers will return */
 };
 
-/* The drain that follows is a stop's. This cannot be undone. */
+/* The drain that follows is a stop's. */
 void oc_kv_pooling_begin_stop(struct oc_kv_pooling *p);
+/* The manager goes on after all. That drain must have ended. */
+void oc_kv_pooling_end_stop(struct oc_kv_pooling *p);
 /* Whether the stop takes the older blocks too. At first it does not. */
 void oc_kv_pooling_include_older(struct oc_kv_pooling *p, bool include);
 /* How much of a stop's time is kept for its last pass, which follows the engines' disconnection. */

@@ -257,6 +257,7 @@ static void drop_blocks(struct oc_call *call, struct oc_kv_manager *m) {
         return;
     }
     const struct oc_span given = oc_span(text, len);
+    oc_kv_standby_end(&m->standby);
     if (is_model && len <= ORBITKV_MAX_MODEL_BYTES) {
         r = oc_kv_drop_model(&m->dropper, given, on_dropped, call, &drop, &err);
     } else if (oc_span_equal(given, OC_SPAN_LIT("all"))) {
@@ -394,6 +395,11 @@ static void drain(struct oc_call *call, struct oc_kv_manager *m, bool cancel) {
                          m->stopping
                              ? "the manager is shutting down"
                              : "a drain needs a cluster (--etcd-endpoints) and --pooling on");
+        return;
+    }
+    oc_kv_standby_end(&m->standby);
+    if (m->standby.state != OC_KV_STANDBY_OFF) {
+        oc_kv_http_error(call, 409, "the blocks are migrating, because the last engine has ended");
         return;
     }
     oc_kv_placement_drain(m, !cancel);

@@ -324,12 +324,13 @@ char *oc_kv_manager_describe(void *manager, uint8_t tenant) {
     bool is_joining = members != NULL && !oc_kv_members_has_joined(members) &&
                       oc_kv_members_predecessor_ns(members) == 0 && m->endpoint[0] != '\0';
     json_auto_t *page =
-        json_pack("{s:s,s:b,s:b,s:b,s:s?,s:I,s:o?,s:i,s:I}", "version", oc_build_version,
+        json_pack("{s:s,s:b,s:b,s:b,s:s?,s:I,s:o?,s:i,s:I,s:I,s:b}", "version", oc_build_version,
                   "stopping", m->stopping, "joining", is_joining, "started_by_run",
                   m->cfg.is_started_by_run, "problem", oc_kv_manager_problem(m), "pool_bytes",
                   (json_int_t)oc_kv_requests_pool_bytes(&m->cache.requests, tenant), "http_addr",
                   json_string(m->cfg.http_addr), "http_port", (int)m->http.number, "drain_ms",
-                  (json_int_t)m->cfg.drain_ms);
+                  (json_int_t)m->cfg.drain_ms, "standbys", (json_int_t)m->standby.count,
+                  "on_standby", m->standby.has_left);
 
     if (page != NULL && tenant == 0) { /* other users see no paths */
         (void)json_object_set_new(page, "settings", json_loads(m->cfg.settings, 0, NULL));
