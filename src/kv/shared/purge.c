@@ -85,10 +85,10 @@ bool oc_kv_shared_is_purged(const struct oc_kv_shared *s) {
 void oc_kv_shared_purge(struct oc_kv_shared *s, uint64_t now_ns) {
     uint64_t version = oc_kv_store_epochs_version(s->store);
 
-    if (s->purge.step == OC_KV_PURGE_IDLE && s->purge_version != version) {
+    if (s->purge.step == OC_KV_PURGE_IDLE && s->purge_version != version &&
+        oc_kv_purge_begin(&s->purge, s->cfg.prefix, oc_kv_store_epochs(s->store))) {
         s->purge_version = version;
         s->older_writes = s->write_count;
-        oc_kv_purge_begin(&s->purge, s->cfg.prefix, oc_kv_store_epochs(s->store));
     }
     bool is_settled = s->phase == OC_KV_SHARED_FLUSHING
                           ? oc_kv_root_covers(&s->root, s->store, s->purge_version)

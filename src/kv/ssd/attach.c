@@ -82,6 +82,9 @@ static void add_segment(struct oc_kv_path *p, struct oc_kv_found_segment *found)
     if (found->is_damaged) {
         p->damaged++;
     }
+    if (found->is_left_over) {
+        p->has_leftovers = true;
+    }
     free(OC_TAKE(found->index));
     free(OC_TAKE(found->times));
 }

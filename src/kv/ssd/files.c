@@ -1,6 +1,6 @@
 /* Each batch opens its files anew. That costs microseconds, needs no descriptor for an idle
- * segment, and lets a segment be deleted while it is being read. Segments are never synced: after a
- * power loss the checksums reject what did not reach the disk. */
+ * segment, and lets a segment be deleted while it is being read. Only erasures are synced: after a
+ * power loss the checksums reject the blocks that did not reach the disk. */
 #include "kv/ssd/files.h"
 
 #include <dirent.h>
@@ -201,7 +201,7 @@ void oc_kv_files_load(const struct oc_kv_files *f, uint64_t id, struct oc_kv_fou
             ret->index_len = 0;
         }
     } else {
-        oc_kv_files_delete(f, id);
+        ret->is_left_over = !oc_kv_files_delete(f, id);
         ret->is_damaged = !f->has_state; /* a crash can leave one file without the other */
     }
 }
@@ -288,17 +288,32 @@ int oc_kv_files_delete_state(const struct oc_kv_files *f) {
     return (unlinkat(f->fd, STATE, 0) != 0 && errno != ENOENT) || fsync(f->fd) != 0 ? errno : 0;
 }
 
-void oc_kv_files_delete(const struct oc_kv_files *f, uint64_t segment_id) {
+bool oc_kv_files_delete(const struct oc_kv_files *f, uint64_t segment_id) {
     OC_DEVICE_CALL();
     static const char *const suffixes[] = {INDEX, BLOCKS, TIMES};
     uint64_t bytes;
+    bool is_gone = true;
 
     for (size_t i = 0; i < OC_ARRAY_LEN(suffixes); i++) {
-        if (file_size(f, segment_id, suffixes[i], &bytes)) {
-            /* What is left over is found at the next start. */
-            (void)unlinkat(f->fd, name_of(segment_id, suffixes[i]).text, 0);
+        if (file_size(f, segment_id, suffixes[i], &bytes) &&
+            unlinkat(f->fd, name_of(segment_id, suffixes[i]).text, 0) != 0 && errno != ENOENT) {
+            is_gone = false;
         }
     }
+    return is_gone;
+}
+
+int oc_kv_files_sync_deletions(const struct oc_kv_files *f) {
+    oc_activity_check_sync();
+    OC_DEVICE_CALL();
+    return fsync(f->fd) != 0 ? errno : 0;
+}
+
+static int sync_file(const struct oc_kv_files *f, struct name name) {
+    oc_activity_check_sync();
+    OC_CLEANUP(close_file) int fd = open_file(f, name.text, O_WRONLY);
+
+    return fd < 0 || fsync(fd) != 0 ? errno : 0;
 }
 
 static int write_zeros(int fd, struct oc_kv_byte_range range) {
@@ -324,7 +339,7 @@ static int erase_blocks(struct oc_kv_files *f, const struct oc_kv_cleaning *c) {
         }
         atomic_fetch_add(&f->progress, 1); /* reads of this file may be waiting for it */
     }
-    return errnum;
+    return errnum != 0 ? errnum : sync_file(f, name_of(c->segment_id, BLOCKS));
 }
 
 static int write_part(const struct oc_kv_files *f, struct name name, int flags,
@@ -332,6 +347,17 @@ static int write_part(const struct oc_kv_files *f, struct name name, int flags,
     OC_CLEANUP(close_file) int fd = open_file(f, name.text, O_WRONLY | flags);
 
     return fd < 0 ? errno : write_all(fd, bytes, offset);
+}
+
+/* The writing thread may delete the segment meanwhile, beginning with its index. */
+static int write_times(const struct oc_kv_files *f, uint64_t id, struct oc_span times) {
+    int errnum = write_part(f, name_of(id, TIMES), O_CREAT, times, 0);
+    uint64_t bytes;
+
+    if (!file_size(f, id, INDEX, &bytes)) {
+        (void)unlinkat(f->fd, name_of(id, TIMES).text, 0); /* or the next start does */
+    }
+    return errnum;
 }
 
 /* The index follows the blocks, because a start takes an erased row as proof that its block is
@@ -350,14 +376,17 @@ int oc_kv_files_clean(struct oc_kv_files *f, const struct oc_kv_cleaning *c) {
     if (c->has_times && (times = calloc(times_bytes + 1, 1)) == NULL) {
         return ENOMEM;
     }
-    const struct oc_kv_byte_range changed = oc_kv_cleaning_edit_index(c, index, len, times);
+    const struct oc_kv_byte_range changed =
+        oc_kv_cleaning_edit_index(c, index, oc_min(len, c->index_bytes), times);
     if (changed.bytes > 0) {
         errnum =
             write_part(f, name, 0, oc_span(index + changed.offset, changed.bytes), changed.offset);
     }
+    if (errnum == 0 && changed.bytes > 0) {
+        errnum = sync_file(f, name);
+    }
     if (errnum == 0 && c->has_times) {
-        errnum =
-            write_part(f, name_of(c->segment_id, TIMES), O_CREAT, oc_span(times, times_bytes), 0);
+        errnum = write_times(f, c->segment_id, oc_span(times, times_bytes));
     }
     return errnum;
 }
@@ -374,6 +403,8 @@ static int append_blocks(struct oc_kv_files *f, const struct oc_kv_write *w, uin
         return errno;
     }
     for (size_t i = 0; i < w->count; i++) {
+        /* That memory may have held another block, which a drop would then miss. */
+        memset(pool + w->sources[i] + w->payload_bytes, 0, w->block_bytes - w->payload_bytes);
         io.memory[i].iov_base = pool + w->sources[i];
         io.memory[i].iov_len = w->block_bytes;
         io.offsets[i] = w->data_offset + i * w->block_bytes;

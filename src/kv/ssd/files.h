@@ -40,6 +40,7 @@ struct oc_kv_found_segment {
     uint8_t *index, *times; /* what could be read of them; to be freed */
     size_t index_len, times_len;
     bool exists, is_damaged;
+    bool is_left_over; /* it could not be deleted */
 };
 /* Deletes a segment that lacks a file. Without a state it deletes any, since it may have been
  * dropped. */
@@ -56,10 +57,13 @@ bool oc_kv_files_lack_state(const struct oc_kv_files *f);
 /* Both are durable when they return 0. */
 int oc_kv_files_save_state(const struct oc_kv_files *f, struct oc_span state);
 int oc_kv_files_delete_state(const struct oc_kv_files *f);
-void oc_kv_files_delete(const struct oc_kv_files *f, uint64_t segment_id);
-/* Punches holes, or writes zeros where the file system cannot. */
+/* False if a file is left, which the next start finds. */
+bool oc_kv_files_delete(const struct oc_kv_files *f, uint64_t segment_id);
+int oc_kv_files_sync_deletions(const struct oc_kv_files *f);
+/* Punches holes, or writes zeros where the file system cannot, and syncs that. */
 int oc_kv_files_clean(struct oc_kv_files *f, const struct oc_kv_cleaning *c);
-/* Writes the blocks, which lie at w->sources in `pool`, and then w->frame. */
+/* Zeroes the padding of the blocks, which lie at w->sources in `pool`, writes them, and then
+ * w->frame. */
 int oc_kv_files_append(struct oc_kv_files *f, const struct oc_kv_write *w, uint8_t *pool,
                        struct oc_kv_ring **ring);
 /* Sets io->fd and io->shared_progress, and runs `io`. */

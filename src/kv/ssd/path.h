@@ -43,7 +43,8 @@ struct oc_kv_path {
     struct oc_kv_files files;
     struct oc_error failure; /* why it is left out; it then has no capacity */
     struct oc_kv_attachment attachment;
-    struct oc_movers *threads; /* one for each reader, and one for the writes */
+    struct oc_movers
+        *threads; /* one for each reader, one for the writes, and one for the cleanings */
 
     struct oc_kv_reader *readers;
     unsigned reader_count;
@@ -60,11 +61,18 @@ struct oc_kv_path {
     uint64_t damaged;   /* segments, at start */
     /* Versions of the store's epochs: that the state file has, and that no restart can undo. */
     uint64_t saved_version, durable_version;
+    uint64_t erased_version; /* whose dropped blocks have left its files, also after a power loss */
+    bool has_leftovers;      /* a segment's file could not be deleted */
+
+    /* While it runs, an I/O thread owns `cleanings`. */
+    enum { OC_KV_CLEANER_IDLE, OC_KV_CLEANER_RUNS, OC_KV_CLEANER_ENDED } cleaner;
+    struct oc_job clean_job;
+    struct oc_kv_cleanings cleanings;
+    uint64_t clean_start_ns;
 
     /* While `writing`, an I/O thread reads these and sets the results. */
     struct oc_job job;
     struct oc_kv_ring *ring;
-    struct oc_kv_cleanings cleanings;
     struct oc_kv_write write;
     uint8_t *move_buffer; /* for compaction */
     size_t move_buffer_bytes;
@@ -72,7 +80,7 @@ struct oc_kv_path {
     struct oc_buf state; /* of that version; empty without memory */
     bool state_due;      /* the file has an older one */
     int error;
-    bool probes;
+    bool probes, syncs_deletions, deletion_failed;
     uint64_t room_bytes;      /* the free space, after a probe or a failure */
     uint64_t shortfall_bytes; /* likewise */
     bool state_saved, state_deleted, lacks_inodes;
@@ -88,6 +96,12 @@ int oc_kv_paths_recover(struct oc_kv_ssd *ssd, struct oc_error *err);
 /* Starts the next job of a directory that is left out and not `writing`, if one is due. */
 void oc_kv_path_attach(struct oc_kv_path *p, uint64_t now_ns);
 void oc_kv_attachment_done(struct oc_kv_attachment *a);
+
+/* ---- erase.c ---- */
+/* Both are for a directory that is not `writing`. The first commits the cleanings that have ended,
+ * and the second starts the next. */
+void oc_kv_path_end_cleanings(struct oc_kv_path *p);
+void oc_kv_path_clean(struct oc_kv_path *p);
 
 /* ---- ssd.c ---- */
 /* Sets its capacity by the free space. */

@@ -12,7 +12,6 @@
 #define CHECK_MS           5000u /* between looks for the state file of an idle directory */
 #define STOP_FLUSH_NS      (5 * OC_NS_PER_S)
 #define STALLED_WRITE_NS   (30 * OC_NS_PER_S)
-#define CLEANINGS_NS       (OC_NS_PER_S / 2) /* after which a job begins no further one */
 #define READ_BATCH_BYTES   (UINT64_C(16) << 20)
 #define CAPACITY_BYTES_MIN (UINT64_C(1) << 20)
 /* Writes pin at most this part of the pool, so a stalled disk cannot stop the saves. */
@@ -120,25 +119,18 @@ static int move_blocks(struct oc_kv_path *p) {
     return oc_kv_files_append(&p->files, w, buffer, &p->ring);
 }
 
-/* On an I/O thread. A segment that this job has deleted fails, and has no entries to lose.
- * Drops and writes wait for the job's end, and on some file systems a cleaning takes seconds. */
-static void clean_segments(struct oc_kv_path *p) {
-    uint64_t end_ns = oc_mono_ns() + CLEANINGS_NS;
-
-    for (size_t i = 0; i < p->cleanings.count; i++) {
-        struct oc_kv_cleaning *c = &p->cleanings.items[i];
-
-        c->is_postponed = i > 0 && oc_mono_ns() > end_ns;
-        c->failed = c->failed || (!c->is_postponed && oc_kv_files_clean(&p->files, c) != 0);
-    }
-}
-
 /* On an I/O thread. */
 static void run_write(struct oc_job *job) {
     struct oc_kv_path *p = OC_CONTAINER(job, struct oc_kv_path, job);
 
     for (size_t i = 0; i < p->write.retired_count; i++) {
-        oc_kv_files_delete(&p->files, p->write.retired[i]);
+        if (!oc_kv_files_delete(&p->files, p->write.retired[i])) {
+            p->deletion_failed = true;
+        }
+    }
+    if (p->write.retired_count > 0 && p->syncs_deletions &&
+        oc_kv_files_sync_deletions(&p->files) != 0) {
+        p->deletion_failed = true;
     }
     /* Cleaners delete old files, and without this one the next start would keep no block. */
     if (p->state_due || oc_kv_files_lack_state(&p->files)) {
@@ -148,7 +140,6 @@ static void run_write(struct oc_job *job) {
         /* Without a state the next start keeps no block, so that also makes a drop last. */
         p->state_deleted = p->error != 0 && oc_kv_files_delete_state(&p->files) == 0;
     }
-    clean_segments(p);
     if (p->error == 0 && p->write.count > 0) {
         p->error = p->write.from != NULL
                        ? move_blocks(p)
@@ -212,7 +203,9 @@ static void on_written(struct oc_job *job) {
     }
     uint64_t planned_bytes = p->write.count > 0 ? p->write.data_bytes + p->write.index_bytes : 0;
     oc_kv_write_commit(&ssd->index, &p->write, p->error == 0);
-    oc_kv_cleanings_commit(&ssd->index, &p->volume, &p->cleanings);
+    if (p->deletion_failed) {
+        p->has_leftovers = true;
+    }
     if (p->error != 0) {
         write_failed(p, planned_bytes, now_ns);
     } else if (p->probes && p->shortfall_bytes > 0) {
@@ -226,7 +219,7 @@ static void on_written(struct oc_job *job) {
 static void start_write(struct oc_kv_path *p, uint64_t now_ns) {
     struct oc_kv_store *store = p->ssd->store;
 
-    oc_kv_cleanings_plan(&p->ssd->index, &p->volume, &p->cleanings);
+    oc_kv_path_clean(p);
     bool planned =
         oc_kv_write_plan(&p->ssd->index, &p->volume, p->ssd->cfg.write_batch_bytes, &p->write);
 
@@ -239,8 +232,9 @@ static void start_write(struct oc_kv_path *p, uint64_t now_ns) {
         oc_buf_init(&p->state, OC_KV_STATE_BYTES_MAX);
         (void)oc_kv_state_encode(oc_kv_store_epochs(store), &p->state); /* or the write fails */
     }
-    bool cleans = p->cleanings.count > 0 || p->volume.cleaning_count > 0;
-    if (planned || cleans || p->state_due || p->probes || now_ns >= p->check_ns) {
+    /* An ordinary eviction needs no sync. The state of the next drop brings one. */
+    p->syncs_deletions = p->erased_version != p->state_version || p->files.has_times;
+    if (planned || p->state_due || p->probes || now_ns >= p->check_ns) {
         p->check_ns = p->ssd->stop_ns == 0 ? now_ns + CHECK_MS * OC_NS_PER_MS : UINT64_MAX;
         p->writing = true;
         p->start_ns = now_ns;
@@ -270,13 +264,16 @@ static void on_work(struct oc_timer *timer) {
     for (size_t i = 0; i < ssd->path_count; i++) {
         struct oc_kv_path *p = &ssd->paths[(first + i) % ssd->path_count];
 
+        if (!p->writing) {
+            oc_kv_path_end_cleanings(p);
+        }
         if (!p->volume.paused && !p->writing) {
             start_write(p, now_ns);
             ssd->next_path = p->write.count > 0 ? (size_t)(p - ssd->paths) + 1 : ssd->next_path;
         } else if (oc_kv_path_is_left_out(p) && !p->writing && ssd->stop_ns == 0) {
             oc_kv_path_attach(p, now_ns);
         }
-        if (p->writing) {
+        if (p->writing || p->cleaner != OC_KV_CLEANER_IDLE) {
             writing++;
         }
     }
@@ -361,7 +358,7 @@ static int open_readers(struct oc_kv_path *p, struct oc_error *err) {
         p->readers[p->reader_count].path = p;
         p->readers[p->reader_count].ring = p->ring != NULL ? oc_kv_ring_new(cfg->read_depth) : NULL;
     }
-    return oc_movers_new(&p->threads, count + 1, count + 1, err);
+    return oc_movers_new(&p->threads, count + 2, count + 2, err);
 }
 
 /* A failure of the file system is no error here. */
@@ -386,6 +383,9 @@ bool oc_kv_ssd_path_fails(const struct oc_kv_ssd *ssd, size_t path, struct oc_er
         oc_error_set(why, OC_E_DEADLINE, "a read from '%s' hangs", p->files.path);
     } else if (p->writing && oc_mono_ns() - p->start_ns > STALLED_WRITE_NS) {
         oc_error_set(why, OC_E_DEADLINE, "a write to '%s' hangs", p->files.path);
+    } else if (p->cleaner == OC_KV_CLEANER_RUNS &&
+               oc_mono_ns() - p->clean_start_ns > STALLED_WRITE_NS) {
+        oc_error_set(why, OC_E_DEADLINE, "an erasure in '%s' hangs", p->files.path);
     } else {
         return false;
     }

@@ -63,7 +63,7 @@ static void purge_key(struct oc_span bytes) {
     oc_kv_name_key("p", bytes.p[0] % 2 == 0 ? &(struct oc_kv_digest){{1}} : NULL, &key);
     size_t len = oc_min(bytes.len - 1, sizeof key.text - key.len);
     memcpy(key.text + key.len, bytes.p + 1, len);
-    oc_kv_purge_begin(&purge, "p", &epochs);
+    OC_CHECK(oc_kv_purge_begin(&purge, "p", &epochs));
     for (unsigned steps = 0; purge.step != OC_KV_PURGE_IDLE; steps++) {
         OC_CHECK(steps < 4);
         if (purge.step == OC_KV_PURGE_DELETES) {

@@ -34,7 +34,7 @@ static void next_scope(struct oc_kv_purge *p, const char *prefix) {
     p->step = OC_KV_PURGE_IDLE;
 }
 
-void oc_kv_purge_begin(struct oc_kv_purge *p, const char *prefix,
+bool oc_kv_purge_begin(struct oc_kv_purge *p, const char *prefix,
                        const struct oc_kv_epochs *epochs) {
     size_t names = 0;
 
@@ -42,7 +42,7 @@ void oc_kv_purge_begin(struct oc_kv_purge *p, const char *prefix,
     (void)oc_kv_epochs_merge(&p->wanted, epochs); /* it was empty */
     if (p->wanted.floor != epochs->floor) {       /* out of memory, which has raised all names */
         oc_kv_epochs_done(&p->wanted);
-        return;
+        return false;
     }
     for (size_t at = 0; at < p->wanted.count; at++) {
         if (is_new_drop(p, at)) {
@@ -58,6 +58,7 @@ void oc_kv_purge_begin(struct oc_kv_purge *p, const char *prefix,
     } else {
         next_scope(p, prefix);
     }
+    return true;
 }
 
 static void set_cursor(struct oc_kv_purge *p, struct oc_span text) {

@@ -20,8 +20,9 @@ struct oc_kv_purge {
 };
 
 void oc_kv_purge_done(struct oc_kv_purge *p);
-/* Begins a pass if `epochs` have a drop that no pass has covered. It must be idle. */
-void oc_kv_purge_begin(struct oc_kv_purge *p, const char *prefix,
+/* Begins a pass if `epochs` have a drop that no pass has covered. It must be idle. False without
+ * memory. */
+bool oc_kv_purge_begin(struct oc_kv_purge *p, const char *prefix,
                        const struct oc_kv_epochs *epochs);
 /* `key` is the first of the list, or empty. */
 void oc_kv_purge_listed(struct oc_kv_purge *p, const char *prefix, struct oc_span key);

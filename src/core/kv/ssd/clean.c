@@ -53,6 +53,11 @@ void oc_kv_cleanings_review(struct oc_kv_ssd_index *x, bool is_last) {
     }
 }
 
+bool oc_kv_volume_is_erased(const struct oc_kv_ssd_index *x, const struct oc_kv_volume *v) {
+    return !x->sweep_due && oc_list_empty(&x->sweep.link) && v->cleaning_count == 0 &&
+           oc_list_empty(&v->fills[0]);
+}
+
 /* ---- plans ---- */
 
 static int by_page(const void *a, const void *b) {
@@ -74,6 +79,7 @@ static void plan(struct oc_kv_segment *g, struct oc_kv_cleaning *c) {
     }
     *c = (struct oc_kv_cleaning){.segment_id = g->id,
                                  .data_bytes = g->data_bytes,
+                                 .index_bytes = g->index_bytes,
                                  .rows = g->rows,
                                  .has_remains = g->has_remains,
                                  .kept = calloc(count + 1, sizeof *c->kept)};
@@ -112,7 +118,7 @@ void oc_kv_cleanings_plan(const struct oc_kv_ssd_index *x, struct oc_kv_volume *
     }
 }
 
-/* Unless the same job has deleted its segment. */
+/* Unless its segment has been deleted meanwhile. */
 static void end_unfinished(struct oc_kv_ssd_index *x, const struct oc_kv_volume *v,
                            const struct oc_kv_cleaning *c) {
     oc_list_each (it, &x->segments) {

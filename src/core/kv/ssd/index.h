@@ -122,8 +122,9 @@ struct oc_kv_write {
     uint64_t segment_id, data_offset, index_offset, data_bytes, index_bytes;
     size_t count;
     uint64_t block_bytes, sources[OC_KV_BATCH_BLOCKS]; /* the size and pool offsets of the blocks */
-    struct oc_kv_block *blocks[OC_KV_BATCH_BLOCKS];    /* referenced */
-    struct oc_kv_entry *entries[OC_KV_BATCH_BLOCKS];   /* of a move, valid only during the plan */
+    uint64_t payload_bytes; /* of each; the driver zeroes the rest of `block_bytes` */
+    struct oc_kv_block *blocks[OC_KV_BATCH_BLOCKS];  /* referenced */
+    struct oc_kv_entry *entries[OC_KV_BATCH_BLOCKS]; /* of a move, valid only during the plan */
     /* A move has no `blocks`. The driver reads each into a buffer, at its place in `sources`. */
     struct oc_kv_segment *from;
     uint64_t from_id;

@@ -126,6 +126,7 @@ static bool takes(const struct oc_kv_write *w, const struct oc_kv_namespace *ns,
 
 static void add(struct oc_kv_write *w, struct oc_kv_entry *e) {
     w->block_bytes = oc_kv_entry_bytes(e);
+    w->payload_bytes = e->ns->block_bytes;
     w->sources[w->count] = w->data_bytes;
     w->data_bytes += w->block_bytes;
     w->entries[w->count++] = e;
