@@ -21,7 +21,7 @@ _PROBLEMS = {
 }
 
 
-def _seconds(text: str) -> int:
+def seconds(text: str) -> int:
     if not text.isdecimal() or not 1 <= int(text) <= _TIMEOUT_S_MAX:
         raise argparse.ArgumentTypeError(f"{text!r} is not 1 to {_TIMEOUT_S_MAX} whole seconds")
     return int(text)
@@ -29,7 +29,7 @@ def _seconds(text: str) -> int:
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
-    add("--timeout", metavar="SECONDS", type=_seconds, default=600, help="default: 600")
+    add("--timeout", metavar="SECONDS", type=seconds, default=600, help="default: 600")
     add("--cancel", action="store_true", help="end the drain, and accept blocks from peers again")
 
 

@@ -14,11 +14,16 @@ import sys
 from typing import Any
 from urllib.parse import quote
 
+from . import _erasure
+from ._drain import seconds
 from ._manager import Failure, Manager, print_table, printable, size
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("name", nargs="?", help="a model, a namespace as listed, or `all`")
+    add = parser.add_argument
+    add("name", nargs="?", help="a model, a namespace as listed, or `all`")
+    add("--wait", action="store_true", help="until every manager has erased all dropped blocks")
+    add("--timeout", metavar="SECONDS", type=seconds, default=600, help="of --wait; default: 600")
 
 
 def _query_for(given: str, namespaces: list[dict[str, Any]]) -> str:
@@ -32,26 +37,42 @@ def _query_for(given: str, namespaces: list[dict[str, Any]]) -> str:
     return f"model={quote(os.fsencode(given), safe='')}"
 
 
-def _drop(manager: Manager, given: str, namespaces: list[dict[str, Any]], as_json: bool) -> None:
-    query = _query_for(given, namespaces)
+def _await_erasure(manager: Manager, args: argparse.Namespace, of_model: bool) -> None:
+    text = _erasure.wait(manager, of_model, args.timeout)
+    print(text, file=sys.stderr if args.json else sys.stdout)
+
+
+def _drop(manager: Manager, args: argparse.Namespace, namespaces: list[dict[str, Any]]) -> None:
+    query = _query_for(args.name, namespaces)
     reply = manager.call("POST", f"/cache/drop?{query}")
-    if reply.get("unknown"):
-        raise Failure(
-            f"{given!r} is not a name that `orbitkv drop` lists on any registered manager. If "
-            "it is right, you are done: the drop is recorded, and applies when an engine uses it"
-        )
-    print(json.dumps(reply) if as_json else "dropped on every registered manager")
+    is_unknown = reply.get("unknown")
+    if not is_unknown and not args.json:
+        print("dropped on every registered manager", flush=True)
     kind, _, name = query.partition("=")
     if kind == "namespace" and name not in ("all", *(n["name"] for n in namespaces)):
         warning = f"{manager.address} had no such namespace; check the name"
         print(printable(f"orbitkv: warning: {warning}"), file=sys.stderr)
+    if args.wait:
+        _await_erasure(manager, args, of_model=kind == "model")
+    elif kind == "model" and (unnamed := _erasure.warn_of_unnamed(manager)):
+        reply["unnamed"] = unnamed
+    if is_unknown:
+        raise Failure(
+            f"{args.name!r} is not a name that `orbitkv drop` lists on any registered manager. If "
+            "it is right, you are done: the drop is recorded, and applies when an engine uses it"
+        )
+    if args.json:
+        print(json.dumps(reply))
 
 
 def run(args: argparse.Namespace) -> int:
     manager = Manager.of(args, timeout_s=30)
     namespaces = manager.call("GET", "/namespaces")["namespaces"]
     if args.name is not None:
-        _drop(manager, args.name, namespaces, args.json)
+        _drop(manager, args, namespaces)
+        return 0
+    if args.wait:
+        _await_erasure(manager, args, of_model=False)
         return 0
     if args.json:
         print(json.dumps(namespaces, indent=2))

@@ -45,7 +45,7 @@ static void epochs_changed(void *dropper) {
     struct oc_kv_dropper *d = dropper;
     struct oc_kv_epochs *epochs = oc_kv_store_edit_epochs(store_of(d));
 
-    oc_kv_models_follow_drops(d);
+    (void)oc_kv_models_follow_drops(d); /* they are applied either way */
     if (outgrows_older_members(d)) {
         oc_log(OC_LOG_WARN, "managers of 0.8.0 cannot list more dropped namespaces, so all "
                             "namespaces are dropped; upgrade those managers");
@@ -74,6 +74,12 @@ void oc_kv_dropper_learn(struct oc_kv_dropper *d, const struct oc_kv_epochs *the
         }
         epochs_changed(d);
     }
+}
+
+/* An SSD, the shared tier or a peer may name a namespace of a model that was dropped earlier. */
+static void on_label(void *dropper, const struct oc_kv_store_event *e) {
+    (void)e; /* it has no fields */
+    oc_kv_dropper_wake_in(dropper, 0);
 }
 
 /* ---- etcd ---- */
@@ -281,8 +287,11 @@ static void on_timer(struct oc_timer *timer) {
     struct oc_kv_dropper *d = OC_CONTAINER(timer, struct oc_kv_dropper, timer);
     struct oc_kv_store *store = store_of(d);
     uint64_t now_ns = oc_loop_now(timer->loop).mono_ns;
-    bool sweeping = oc_kv_store_sweep(store);
 
+    if (d->labels_version != oc_kv_store_labels(store)->version && oc_kv_models_follow_drops(d)) {
+        epochs_changed(d);
+    }
+    bool sweeping = oc_kv_store_sweep(store);
     oc_list_each_safe (it, tmp, &d->drops) {
         struct oc_kv_drop *drop = OC_CONTAINER(it, struct oc_kv_drop, link);
         struct oc_error err;
@@ -426,6 +435,8 @@ void oc_kv_dropper_init(struct oc_kv_dropper *d, struct oc_kv_engines *engines,
     oc_kv_marks_add(&d->marks, oc_kv_epochs_mark(oc_kv_store_epochs(store_of(d))));
     oc_list_init(&d->peers);
     oc_list_init(&d->drops);
+    oc_list_init(&d->inquiries);
+    oc_kv_store_listen(store_of(d), OC_KV_ON_LABEL, &d->new_labels, on_label, d);
     oc_timer_init(&d->timer, engines->loop, on_timer);
     engines->cache->ssd.drops =
         (struct oc_kv_ssd_drops){learn_from_ssd, knows_drops, d, members != NULL};
@@ -469,6 +480,7 @@ void oc_kv_dropper_stop(struct oc_kv_dropper *d) {
     oc_list_each_safe (it, tmp, &d->drops) {
         end_drop(d, OC_CONTAINER(it, struct oc_kv_drop, link), &stopping);
     }
+    oc_kv_inquiries_stop(d);
     oc_kv_drop_peers_done(d);
 }
 

@@ -4,6 +4,8 @@
 #ifndef OC_KV_MANAGER_DROP_H
 #define OC_KV_MANAGER_DROP_H
 
+#include <jansson.h>
+
 #include "core/kv/drops/marks.h"
 #include "core/kv/drops/record.h"
 #include "kv/cluster/calls.h"
@@ -11,6 +13,7 @@
 #include "kv/manager/engines.h"
 
 struct oc_kv_drop;
+struct oc_kv_inquiry;
 
 struct oc_kv_dropper {
     struct oc_kv_engines *engines;
@@ -25,7 +28,9 @@ struct oc_kv_dropper {
     struct oc_kv_marks marks;
     uint64_t write_ns; /* 0, or when the record that is behind will be written */
     struct oc_kv_drop_file *file;
-    uint64_t dropped_models[4]; /* the last ones that had namespaces here, as in a reply */
+    struct oc_kv_listener new_labels;
+    uint64_t labels_version; /* of the store's, which have followed their models' drops */
+    struct oc_list inquiries;
     uint64_t started_ns;
     /* The owner sets it before a goodbye. It ends when the drops have been read again. */
     bool has_left;
@@ -75,5 +80,15 @@ struct oc_kv_digest oc_kv_name_of_model(struct oc_span model);
  * fails, the namespace must not be used. */
 int oc_kv_dropper_label(struct oc_kv_dropper *d, const struct oc_kv_digest *name,
                         const struct oc_kv_digest *model, uint8_t tenant, struct oc_error *err);
+
+/* Takes `page`, which is NULL without memory and at a stop. docs/reference/kv/operations.md has its
+ * form. */
+typedef void (*oc_kv_inquiry_fn)(void *arg, json_t *page);
+/* Asks every member once whether it has erased all dropped blocks, and if `asks_unnamed`, which
+ * namespaces have blocks but no model. `fn` is called later. OC_E_EXHAUSTED if too many are open.
+ */
+int oc_kv_inquiry_start(struct oc_kv_dropper *d, bool asks_unnamed, oc_kv_inquiry_fn fn, void *arg,
+                        struct oc_kv_inquiry **ret);
+void oc_kv_inquiry_cancel(struct oc_kv_inquiry *q); /* `fn` is not called */
 
 #endif

@@ -1,4 +1,4 @@
-/* The labels come from the store's namespaces and from the engines' open handles. */
+/* The labels come from the store's table and from the engines' open handles. */
 #include <openssl/sha.h>
 
 #include "kv/manager/drop_private.h"
@@ -17,33 +17,16 @@ struct oc_kv_digest oc_kv_name_of_model(struct oc_span model) {
     return name;
 }
 
-static const struct oc_kv_namespace *next_namespace(const struct oc_kv_dropper *d, size_t *at) {
-    struct oc_span digest;
-    void *ns;
-
-    return oc_map_next(oc_kv_store_namespaces(store_of(d)), at, &digest, &ns) ? ns : NULL;
-}
-
-static void remember_model(struct oc_kv_dropper *d, uint64_t model) {
-    if (d->dropped_models[0] != model) {
-        memmove(d->dropped_models + 1, d->dropped_models,
-                sizeof d->dropped_models - sizeof *d->dropped_models);
-        d->dropped_models[0] = model;
-    }
-}
-
 typedef void (*label_fn)(void *arg, const struct oc_kv_digest *name,
                          const struct oc_kv_digest *model);
 
-/* The store has only a namespace's last label, and none for one that is dropped and idle since. */
+/* The table may have lost the label of a handle. */
 static void each_label(const struct oc_kv_dropper *d, label_fn fn, void *arg) {
-    const struct oc_kv_namespace *ns;
+    const struct oc_kv_labels *labels = oc_kv_store_labels(store_of(d));
 
-    for (size_t at = 0; (ns = next_namespace(d, &at)) != NULL;) {
-        if (ns->model != NULL) {
-            const struct oc_kv_digest model = oc_kv_name_of_model(oc_span_str(ns->model));
-
-            fn(arg, &ns->name, &model);
+    for (size_t i = 0; i < labels->count; i++) {
+        for (size_t k = 0; k < labels->items[i].model_count; k++) {
+            fn(arg, &labels->items[i].name, &labels->items[i].models[k]);
         }
     }
     oc_list_each (it, &d->engines->sessions) {
@@ -61,13 +44,17 @@ static void each_label(const struct oc_kv_dropper *d, label_fn fn, void *arg) {
     }
 }
 
-static void follow_model(void *dropper, const struct oc_kv_digest *name,
-                         const struct oc_kv_digest *model) {
-    struct oc_kv_dropper *d = dropper;
-    struct oc_kv_epochs *epochs = oc_kv_store_edit_epochs(store_of(d));
+struct follower {
+    struct oc_kv_epochs *epochs;
+    bool has_raised;
+};
 
-    if (oc_kv_epochs_raise(epochs, name, oc_kv_epochs_get(epochs, model))) {
-        remember_model(d, oc_load64(model->bytes));
+static void follow_model(void *arg, const struct oc_kv_digest *name,
+                         const struct oc_kv_digest *model) {
+    struct follower *f = arg;
+
+    if (oc_kv_epochs_raise(f->epochs, name, oc_kv_epochs_get(f->epochs, model))) {
+        f->has_raised = true;
     }
 }
 
@@ -92,15 +79,8 @@ static void note_model(void *arg, const struct oc_kv_digest *name,
     }
 }
 
-/* A drop may already have removed a model's namespaces, so the models that were dropped last count
- * too. */
 void oc_kv_models_list(const struct oc_kv_dropper *d, Orbitkv__V1__Epochs *ret) {
     each_label(d, note_model, ret);
-    for (size_t i = 0; i < OC_ARRAY_LEN(d->dropped_models); i++) {
-        if (d->dropped_models[i] != 0 && ret->n_models < OC_KV_MODELS_MAX) {
-            ret->models[ret->n_models++] = d->dropped_models[i];
-        }
-    }
 }
 
 bool oc_kv_models_may_include(const Orbitkv__V1__Epochs *message,
@@ -108,6 +88,10 @@ bool oc_kv_models_may_include(const Orbitkv__V1__Epochs *message,
     return message->has_other_models || lists_model(message, oc_load64(model->bytes));
 }
 
-void oc_kv_models_follow_drops(struct oc_kv_dropper *d) {
-    each_label(d, follow_model, d);
+bool oc_kv_models_follow_drops(struct oc_kv_dropper *d) {
+    struct follower f = {.epochs = oc_kv_store_edit_epochs(store_of(d))};
+
+    each_label(d, follow_model, &f);
+    d->labels_version = oc_kv_store_labels(store_of(d))->version;
+    return f.has_raised;
 }

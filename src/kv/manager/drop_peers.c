@@ -8,10 +8,9 @@
 #include "kv/manager/manager.h"
 #include "kv/manager/probe.h"
 
-#define EXCHANGE_PATH "/orbitkv.v1.Drops/ExchangeEpochs"
-#define CALLS_MAX     64u
-#define REPORTS_MAX   64u  /* departed managers in a reply */
-#define NAMES_MAX     200u /* bytes of node ids in a message */
+#define CALLS_MAX   64u
+#define REPORTS_MAX 64u  /* departed managers in a reply */
+#define NAMES_MAX   200u /* bytes of node ids in a message */
 
 struct drop_peer {
     struct oc_list link;
@@ -25,7 +24,7 @@ struct drop_peer {
     unsigned retries;
 };
 
-static int merge(struct oc_kv_dropper *d, const Orbitkv__V1__Epochs *message) {
+int oc_kv_drop_peers_merge(struct oc_kv_dropper *d, const Orbitkv__V1__Epochs *message) {
     OC_CLEANUP(oc_kv_epochs_done) struct oc_kv_epochs theirs = {0};
     int r = oc_kv_state_parse(oc_kv_field_span(message->state), &theirs);
 
@@ -35,10 +34,9 @@ static int merge(struct oc_kv_dropper *d, const Orbitkv__V1__Epochs *message) {
     return r;
 }
 
-/* Without memory it is empty, which the other side refuses. */
-static ProtobufCBinaryData encode_epochs(const struct oc_kv_dropper *d, struct oc_buf *ret) {
+ProtobufCBinaryData oc_kv_drop_peers_encode(const struct oc_kv_dropper *d, struct oc_buf *ret) {
     oc_buf_init(ret, OC_KV_STATE_BYTES_MAX);
-    (void)oc_kv_state_encode(oc_kv_store_epochs(store_of(d)), ret); /* see above */
+    (void)oc_kv_state_encode(oc_kv_store_epochs(store_of(d)), ret); /* it then stays empty */
     return oc_kv_field(ret->data, ret->len);
 }
 
@@ -79,13 +77,14 @@ static void serve(struct oc_call *call, const struct oc_kv_services *services,
     Orbitkv__V1__Epochs reply = ORBITKV__V1__EPOCHS__INIT;
     OC_CLEANUP(oc_buf_done) struct oc_buf state = {0};
     uint64_t models[OC_KV_MODELS_MAX];
+    struct oc_kv_digest unnamed[OC_KV_UNNAMED_MAX];
 
     if (d->stopped) {
         oc_kv_refuse(call, OC_E_UNAVAILABLE, "this manager is shutting down");
-    } else if (merge(d, request) != 0) {
+    } else if (oc_kv_drop_peers_merge(d, request) != 0) {
         oc_kv_refuse(call, OC_E_INVALID, "the epochs are damaged or of another version");
     } else {
-        reply.state = encode_epochs(d, &state);
+        reply.state = oc_kv_drop_peers_encode(d, &state);
         reply.durable =
             oc_kv_dropper_unrecorded(d, oc_kv_store_epochs_version(store_of(d))) == NULL &&
             (request->has_shared_tier ||
@@ -93,6 +92,9 @@ static void serve(struct oc_call *call, const struct oc_kv_services *services,
              oc_kv_shared_holds(shared_of(d), oc_kv_store_epochs_version(store_of(d))));
         reply.models = models;
         oc_kv_models_list(d, &reply);
+        if (request->asks_erasure) {
+            oc_kv_erasure_report(d, request, unnamed, &reply);
+        }
         void *departed = list_departed(d, &reply);
         oc_kv_reply(call, &reply.base);
         free(departed);
@@ -132,7 +134,7 @@ static void on_reply(void *arg, int code, const ProtobufCMessage *message) {
     note_call_to_departed(p, code);
     p->call = NULL;
     d->call_count--;
-    code = code != 0 ? code : merge(d, reply);
+    code = code != 0 ? code : oc_kv_drop_peers_merge(d, reply);
     if (code == 0) {
         learn_departed(d, reply);
     }
@@ -158,7 +160,7 @@ static void exchange(struct drop_peer *p, const struct oc_kv_member *member) {
     Orbitkv__V1__Epochs request = ORBITKV__V1__EPOCHS__INIT;
     OC_CLEANUP(oc_buf_done) struct oc_buf state = {0};
 
-    request.state = encode_epochs(d, &state);
+    request.state = oc_kv_drop_peers_encode(d, &state);
     request.requester = oc_kv_field(&self->incarnation, sizeof(struct oc_kv_uuid));
     request.has_shared_tier = oc_kv_shared_on(shared_of(d));
     p->retries = p->sent == oc_kv_store_epochs_version(store_of(d)) ? p->retries : 0;

@@ -2,9 +2,11 @@
 #ifndef OC_KV_MANAGER_DROP_PRIVATE_H
 #define OC_KV_MANAGER_DROP_PRIVATE_H
 
+#include "core/kv/block/labels.h"
 #include "kv/manager/drop.h"
 #include "proto/orbitkv_drop.pb-c.h"
 
+#define EXCHANGE_PATH    "/orbitkv.v1.Drops/ExchangeEpochs"
 #define RETRY_MS         50u  /* doubles up to 64 times */
 #define OC_KV_MODELS_MAX 256u /* in a reply */
 
@@ -37,6 +39,9 @@ void oc_kv_dropper_wake_in(struct oc_kv_dropper *d, uint64_t timeout_ms);
 void oc_kv_dropper_learn(struct oc_kv_dropper *d, const struct oc_kv_epochs *theirs);
 
 /* ---- drop_peers.c ---- */
+/* Without memory it is empty, which the other side refuses. */
+ProtobufCBinaryData oc_kv_drop_peers_encode(const struct oc_kv_dropper *d, struct oc_buf *ret);
+int oc_kv_drop_peers_merge(struct oc_kv_dropper *d, const Orbitkv__V1__Epochs *message);
 /* Calls the managers that have yet to confirm a waiting drop. */
 void oc_kv_drop_peers_ask(struct oc_kv_dropper *d, uint64_t now_ns);
 /* 0, OC_AGAIN unless `is_late`, or an error that names who has not confirmed. */
@@ -47,9 +52,17 @@ enum oc_kv_drop_readers oc_kv_drop_peers_readers(const struct oc_kv_dropper *d);
 void oc_kv_drop_peers_prune(struct oc_kv_dropper *d);
 void oc_kv_drop_peers_done(struct oc_kv_dropper *d);
 
+/* ---- drop_erasure.c ---- */
+#define OC_KV_UNNAMED_MAX 256u /* in a reply */
+/* This manager's answer to a request that asks for the erasure. `ret` points into `names`. */
+void oc_kv_erasure_report(struct oc_kv_dropper *d, const Orbitkv__V1__Epochs *request,
+                          struct oc_kv_digest names[OC_KV_UNNAMED_MAX], Orbitkv__V1__Epochs *ret);
+void oc_kv_inquiries_stop(struct oc_kv_dropper *d);
+
 /* ---- drop_models.c ---- */
-/* Raises the epoch of each labelled namespace to its model's. The caller applies the epochs. */
-void oc_kv_models_follow_drops(struct oc_kv_dropper *d);
+/* Raises the epoch of each labelled namespace to its model's. True if one has risen; the caller
+ * then applies the epochs. */
+bool oc_kv_models_follow_drops(struct oc_kv_dropper *d);
 /* `ret->models` has room for OC_KV_MODELS_MAX. */
 void oc_kv_models_list(const struct oc_kv_dropper *d, Orbitkv__V1__Epochs *ret);
 bool oc_kv_models_may_include(const Orbitkv__V1__Epochs *message, const struct oc_kv_digest *model);

@@ -3,6 +3,7 @@
 
 #include <stdlib.h>
 
+#include "core/kv/block/labels.h"
 #include "core/kv/pooling/reserve.h"
 #include "kv/transfer/transfer.h"
 
@@ -13,6 +14,7 @@ struct offer_request {
     struct oc_kv_offer_keys keys, parents;
     uint32_t ages[OC_KV_OFFER_BLOCKS];
     uint8_t reused[OC_KV_OFFER_BLOCKS], junctions[OC_KV_OFFER_BLOCKS];
+    struct oc_kv_label label;
     uint64_t slot_bytes[];
 };
 
@@ -71,7 +73,21 @@ Orbitkv__V1__OfferRequest *oc_kv_offer_write(const struct oc_kv_pooling *p,
     rq->in_memory = !oc_kv_loans_apply(p);
     rq->weight = order->weight;
     rq->scarce = oc_kv_reserve_is_scarce(&p->areas[OC_KV_LEVEL_POOL][ns->share]);
+    const struct oc_kv_label *label = oc_kv_store_find_label(ns->store, &ns->name);
+    if (label != NULL) {
+        r->label = *label;
+        rq->models = oc_kv_field(r->label.models, label->model_count * sizeof *label->models);
+    }
     return rq;
+}
+
+/* The sender may stop for good, and no engine here need ever open the namespace. */
+static void read_models(const Orbitkv__V1__OfferRequest *rq, struct oc_kv_namespace *ns) {
+    const struct oc_kv_digest *models = (const void *)rq->models.data;
+
+    for (size_t i = 0; i < rq->models.len / sizeof *models && i < OC_KV_LABEL_MODELS; i++) {
+        oc_kv_store_add_label(ns->store, &ns->name, &models[i]);
+    }
 }
 
 static int open_namespace(const Orbitkv__V1__OfferRequest *rq, struct oc_kv_store *s,
@@ -116,6 +132,9 @@ int oc_kv_offer_read(struct oc_kv_pooling *p, const Orbitkv__V1__OfferRequest *r
         return r;
     }
     const struct oc_kv_order *order = oc_kv_store_order(p->store, o->ns->share);
+    if (rq->kind == OC_KV_OFFER(MOVE)) {
+        read_models(rq, o->ns);
+    }
     oc_kv_store_blend_weight(p->store, o->ns->share, rq->weight);
     if (rq->scarce) {
         oc_kv_reserve_note_scarce_peer(&p->areas[OC_KV_LEVEL_POOL][o->ns->share]);

@@ -1,5 +1,6 @@
-/* The slot sizes of each namespace. A manager needs them to read blocks before an engine has opened
- * the namespace. They are rarely read, so they are put again while blocks are checked. */
+/* The slot sizes and the labels of each namespace. A manager needs them to read or drop blocks
+ * before an engine has opened the namespace. They are rarely read, so they are put again while
+ * blocks are checked. */
 #include <stdlib.h>
 
 #include "kv/shared/link.h"
@@ -26,9 +27,33 @@ static void on_put(struct oc_kv_shared_call *call) {
     free(OC_CONTAINER(call, struct layout_put, call));
 }
 
-void oc_kv_shared_put_layout(struct oc_kv_shared *s, struct oc_kv_namespace *ns, uint64_t now_ns) {
+static void send_put(struct oc_kv_shared *s, struct layout_put *p,
+                     const struct oc_kv_object_key *key, size_t len) {
     const struct ocache_options opt = {.deadline_ms = OC_KV_BACKGROUND_MS,
                                        .ttl_s = oc_kv_store_max_age_s(s->store)};
+
+    s->writing_blocks++; /* so a stop waits for it */
+    oc_kv_shared_call_begin(s, &p->call, OC_KV_SHARED_WRITE, on_put);
+    oc_kv_shared_call_sent(&p->call, ocache_put_async(s->link->small, key->text, key->len, p->value,
+                                                      len, &opt, oc_kv_shared_call_end, &p->call));
+}
+
+static void put_labels(struct oc_kv_shared *s, const struct oc_kv_namespace *ns) {
+    const struct oc_kv_label *label = oc_kv_store_find_label(s->store, &ns->name);
+
+    for (size_t i = 0; label != NULL && i < label->model_count; i++) {
+        const struct oc_kv_label_object object = {label->models[i], ns->name, ns->epoch};
+        struct layout_put *p = malloc(sizeof *p);
+        struct oc_kv_object_key key;
+
+        if (p != NULL) {
+            oc_kv_label_key(s->cfg.prefix, &object, &key);
+            send_put(s, p, &key, 0);
+        }
+    }
+}
+
+void oc_kv_shared_put_layout(struct oc_kv_shared *s, struct oc_kv_namespace *ns, uint64_t now_ns) {
     size_t len = oc_kv_layout_bytes(ns->slot_count);
     struct layout_put *p = now_ns >= ns->layout_due_ns ? malloc(sizeof *p + len) : NULL;
     struct oc_kv_object_key key;
@@ -37,12 +62,10 @@ void oc_kv_shared_put_layout(struct oc_kv_shared *s, struct oc_kv_namespace *ns,
         return;
     }
     oc_kv_namespace_set_layout_due(ns, now_ns + REWRITE_NS);
-    s->writing_blocks++; /* so a stop waits for it */
     oc_kv_layout_key(s->cfg.prefix, &ns->name, &key);
     oc_kv_layout_encode(ns, oc_span(key.text, key.len), p->value);
-    oc_kv_shared_call_begin(s, &p->call, OC_KV_SHARED_WRITE, on_put);
-    oc_kv_shared_call_sent(&p->call, ocache_put_async(s->link->small, key.text, key.len, p->value,
-                                                      len, &opt, oc_kv_shared_call_end, &p->call));
+    send_put(s, p, &key, len);
+    put_labels(s, ns);
 }
 
 /* On a client's thread. */

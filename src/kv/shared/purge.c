@@ -35,7 +35,12 @@ static void on_returned(struct oc_kv_shared_call *call) {
         s->purge_error = call->error;
     }
     if (call->error.code == 0 && s->purge.step == OC_KV_PURGE_LISTS) {
-        oc_kv_purge_listed(&s->purge, s->cfg.prefix, oc_span(c->first.text, c->first.len));
+        struct oc_kv_label_object label;
+
+        if (oc_kv_purge_listed(&s->purge, s->cfg.prefix, oc_span(c->first.text, c->first.len),
+                               &label)) {
+            oc_kv_store_add_label(s->store, &label.name, &label.model);
+        }
     } else if (call->error.code == 0) {
         oc_kv_count(s->metrics, OC_KV_H_DELETED, 0, (int64_t)c->deleted);
         oc_kv_purge_deleted(&s->purge);
@@ -80,15 +85,39 @@ bool oc_kv_shared_is_purged(const struct oc_kv_shared *s) {
            s->purge_version == oc_kv_store_epochs_version(s->store);
 }
 
+const struct oc_kv_purge *oc_kv_shared_inventory(struct oc_kv_shared *s) {
+    uint64_t version = oc_kv_store_epochs_version(s->store);
+
+    if (s->inventory_version == version) {
+        return s->purge.takes_inventory ? NULL : &s->purge;
+    }
+    s->wants_inventory = true;
+    oc_kv_shared_wake(s);
+    return NULL;
+}
+
+static void begin_pass(struct oc_kv_shared *s, uint64_t version) {
+    s->purge.takes_inventory = s->wants_inventory;
+    if (!oc_kv_purge_begin(&s->purge, s->cfg.prefix, oc_kv_store_epochs(s->store))) {
+        return;
+    }
+    if (s->wants_inventory) {
+        s->wants_inventory = false;
+        s->inventory_version = version;
+    }
+    if (s->purge_version != version) {
+        s->purge_version = version;
+        s->older_writes = s->write_count;
+    }
+}
+
 /* A pass waits for this manager's writes from before the drop. The others' have ended once the root
  * has held it for a while, or those managers make a later pass themselves. */
 void oc_kv_shared_purge(struct oc_kv_shared *s, uint64_t now_ns) {
     uint64_t version = oc_kv_store_epochs_version(s->store);
 
-    if (s->purge.step == OC_KV_PURGE_IDLE && s->purge_version != version &&
-        oc_kv_purge_begin(&s->purge, s->cfg.prefix, oc_kv_store_epochs(s->store))) {
-        s->purge_version = version;
-        s->older_writes = s->write_count;
+    if (s->purge.step == OC_KV_PURGE_IDLE && (s->purge_version != version || s->wants_inventory)) {
+        begin_pass(s, version);
     }
     bool is_settled = s->phase == OC_KV_SHARED_FLUSHING
                           ? oc_kv_root_covers(&s->root, s->store, s->purge_version)

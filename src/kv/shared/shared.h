@@ -73,9 +73,11 @@ struct oc_kv_shared {
 
     /* purge.c */
     struct oc_kv_purge purge;
-    uint64_t purge_version; /* of the store's epochs, when the last pass began */
-    size_t older_writes;    /* that began before that, and are under way */
-    bool purging;           /* a call is under way */
+    uint64_t purge_version;     /* of the store's epochs, when the last pass began */
+    size_t older_writes;        /* that began before that, and are under way */
+    uint64_t inventory_version; /* likewise, for the last that took an inventory */
+    bool wants_inventory;
+    bool purging; /* a call is under way */
     struct oc_kv_pause purge_pause;
     struct oc_error purge_error; /* of the last call */
 
@@ -122,6 +124,10 @@ bool oc_kv_shared_open_namespace(struct oc_kv_shared *s, const struct oc_kv_dige
 
 /* Whether the objects of every drop that this manager knows have been deleted. */
 bool oc_kv_shared_is_purged(const struct oc_kv_shared *s);
+
+/* The pass that has taken an inventory since the last drop. Until one has, this asks for one and
+ * returns NULL. The tier must be on. */
+const struct oc_kv_purge *oc_kv_shared_inventory(struct oc_kv_shared *s);
 
 /* Why queries skip it now, or NULL. */
 const char *oc_kv_shared_problem(const struct oc_kv_shared *s);

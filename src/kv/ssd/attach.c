@@ -89,6 +89,20 @@ static void add_segment(struct oc_kv_path *p, struct oc_kv_found_segment *found)
     free(OC_TAKE(found->times));
 }
 
+static void add_labels(struct oc_kv_path *p) {
+    struct oc_kv_attachment *a = &p->attachment;
+
+    if (a->models_len > 0 &&
+        oc_kv_models_parse(oc_span(a->models, a->models_len), p->ssd->store) != 0) {
+        oc_log(OC_LOG_WARN,
+               "cannot read orbitkv.models, so `orbitkv drop` lists the SSD's older namespaces "
+               "without their models",
+               OC_F_STR("path", p->files.path));
+    }
+    free(OC_TAKE(a->models));
+    a->models_len = 0;
+}
+
 static void report_opened(struct oc_kv_path *p, uint64_t room_bytes) {
     oc_kv_path_fit(p, room_bytes);
     oc_kv_count(p->ssd->metrics, OC_KV_S_DAMAGED, 0, (int64_t)p->damaged);
@@ -126,6 +140,8 @@ static int recover_now(struct oc_kv_path *p) {
     struct oc_kv_segment_ids ids = {0};
     int r = oc_kv_files_list(&p->files, &ids, &p->failure);
 
+    p->attachment.models_len = oc_kv_files_load_models(&p->files, &p->attachment.models);
+    add_labels(p);
     for (size_t i = 0; i < ids.count; i++) {
         struct oc_kv_found_segment found;
 
@@ -179,6 +195,7 @@ static void run_step(struct oc_job *job) {
         a->code = oc_kv_files_open(&a->files, p->files.path, &a->epochs, &a->error);
     } else if (a->step == OC_KV_ATTACH_LIST) {
         a->code = oc_kv_files_list(&a->files, &a->ids, &a->error);
+        a->models_len = oc_kv_files_load_models(&a->files, &a->models);
         p->room_bytes = oc_kv_files_room(&a->files);
     } else {
         oc_kv_files_load(&a->files, a->ids.items[a->loaded], &a->segment);
@@ -206,6 +223,7 @@ static void on_step(struct oc_job *job) {
         p->ssd->drops.learn(p->ssd->drops.arg, &a->epochs);
         oc_kv_epochs_done(&a->epochs);
     }
+    add_labels(p);
     if (a->code != 0) {
         p->failure = a->error;
         retry_later(p);

@@ -18,12 +18,14 @@
 #include "core/kv/ssd/format.h"
 #include "io/activity.h"
 
-#define STATE     "orbitkv.state"
-#define NEW_STATE "orbitkv.state.new"
-#define PREFIX    "orbitkv-"
-#define BLOCKS    ".blocks"
-#define INDEX     ".index"
-#define TIMES     ".times"
+#define STATE      "orbitkv.state"
+#define NEW_STATE  "orbitkv.state.new"
+#define MODELS     "orbitkv.models"
+#define NEW_MODELS "orbitkv.models.new"
+#define PREFIX     "orbitkv-"
+#define BLOCKS     ".blocks"
+#define INDEX      ".index"
+#define TIMES      ".times"
 /* Also more than the state of any version. */
 #define FILE_BYTES_MAX OC_KV_INDEX_BYTES_MAX
 /* Of the file system, this part stays free, up to the limit. */
@@ -206,6 +208,13 @@ void oc_kv_files_load(const struct oc_kv_files *f, uint64_t id, struct oc_kv_fou
     }
 }
 
+size_t oc_kv_files_load_models(const struct oc_kv_files *f, uint8_t **ret) {
+    size_t len;
+
+    (void)read_file(f, MODELS, ret, &len); /* its namespaces are then listed as unnamed */
+    return len;
+}
+
 int oc_kv_files_list(struct oc_kv_files *f, struct oc_kv_segment_ids *ret, struct oc_error *err) {
     struct dirent **entries;
     int count = scandirat(f->fd, ".", &entries, is_ours, alphasort);
@@ -262,24 +271,41 @@ bool oc_kv_files_lack_inodes(const struct oc_kv_files *f) {
     return fstatvfs(f->fd, &fs) == 0 && fs.f_files > 0 && fs.f_favail == 0;
 }
 
-bool oc_kv_files_lack_state(const struct oc_kv_files *f) {
+static bool lacks(const struct oc_kv_files *f, const char *name) {
     OC_DEVICE_CALL();
     struct stat st;
 
-    return fstatat(f->fd, STATE, &st, AT_SYMLINK_NOFOLLOW) != 0 && errno == ENOENT;
+    return fstatat(f->fd, name, &st, AT_SYMLINK_NOFOLLOW) != 0 && errno == ENOENT;
 }
 
-int oc_kv_files_save_state(const struct oc_kv_files *f, struct oc_span state) {
+bool oc_kv_files_lack_state(const struct oc_kv_files *f) {
+    return lacks(f, STATE);
+}
+
+bool oc_kv_files_lack_models(const struct oc_kv_files *f) {
+    return lacks(f, MODELS);
+}
+
+static int replace(const struct oc_kv_files *f, const char *staged, const char *name,
+                   struct oc_span bytes) {
     oc_activity_check_sync();
     OC_DEVICE_CALL();
-    OC_CLEANUP(close_file) int fd = open_file(f, NEW_STATE, O_WRONLY | O_CREAT | O_TRUNC);
-    int errnum = fd < 0 ? errno : write_all(fd, state, 0);
+    OC_CLEANUP(close_file) int fd = open_file(f, staged, O_WRONLY | O_CREAT | O_TRUNC);
+    int errnum = fd < 0 ? errno : write_all(fd, bytes, 0);
 
     if (errnum == 0 &&
-        (fsync(fd) != 0 || renameat(f->fd, NEW_STATE, f->fd, STATE) != 0 || fsync(f->fd) != 0)) {
+        (fsync(fd) != 0 || renameat(f->fd, staged, f->fd, name) != 0 || fsync(f->fd) != 0)) {
         errnum = errno;
     }
     return errnum;
+}
+
+int oc_kv_files_save_models(const struct oc_kv_files *f, struct oc_span record) {
+    return replace(f, NEW_MODELS, MODELS, record);
+}
+
+int oc_kv_files_save_state(const struct oc_kv_files *f, struct oc_span state) {
+    return replace(f, NEW_STATE, STATE, state);
 }
 
 int oc_kv_files_delete_state(const struct oc_kv_files *f) {

@@ -1,6 +1,6 @@
-/* The files of one SSD directory: orbitkv.state, and orbitkv-ID.blocks, orbitkv-ID.index and
- * perhaps orbitkv-ID.times for each segment. No other name is opened or deleted. Every call blocks.
- * Those that return an int without an oc_error return 0 or an errno. */
+/* The files of one SSD directory: orbitkv.state and orbitkv.models, and orbitkv-ID.blocks,
+ * orbitkv-ID.index and perhaps orbitkv-ID.times for each segment. No other name is opened or
+ * deleted. Every call blocks. Those that return an int without an oc_error return 0 or an errno. */
 #ifndef OC_KV_SSD_FILES_H
 #define OC_KV_SSD_FILES_H
 
@@ -35,6 +35,9 @@ struct oc_kv_segment_ids {
 };
 int oc_kv_files_list(struct oc_kv_files *f, struct oc_kv_segment_ids *ret, struct oc_error *err);
 
+/* What can be read of the labels' record, which may be absent. *ret is to be freed. */
+size_t oc_kv_files_load_models(const struct oc_kv_files *f, uint8_t **ret);
+
 struct oc_kv_found_segment {
     uint64_t id, data_bytes, index_bytes;
     uint8_t *index, *times; /* what could be read of them; to be freed */
@@ -54,7 +57,9 @@ uint64_t oc_kv_files_shortfall(const struct oc_kv_files *f);
 bool oc_kv_files_lack_inodes(const struct oc_kv_files *f);
 /* Whether somebody has deleted the state file. */
 bool oc_kv_files_lack_state(const struct oc_kv_files *f);
-/* Both are durable when they return 0. */
+bool oc_kv_files_lack_models(const struct oc_kv_files *f);
+/* These three are durable when they return 0. */
+int oc_kv_files_save_models(const struct oc_kv_files *f, struct oc_span record);
 int oc_kv_files_save_state(const struct oc_kv_files *f, struct oc_span state);
 int oc_kv_files_delete_state(const struct oc_kv_files *f);
 /* False if a file is left, which the next start finds. */

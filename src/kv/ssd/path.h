@@ -34,6 +34,8 @@ struct oc_kv_attachment {
     struct oc_error error;
     struct oc_kv_files files;
     struct oc_kv_epochs epochs;
+    uint8_t *models;
+    size_t models_len;
     struct oc_kv_found_segment segment;
 };
 
@@ -54,6 +56,7 @@ struct oc_kv_path {
 
     uint64_t capacity_bytes; /* as configured; the volume has less while the disk lacks the space */
     uint64_t probe_ns;       /* when to look at the free space again */
+    uint64_t models_ns;      /* from when new labels are saved, even if no write needs them */
     uint64_t check_ns;       /* when to look for the state file, if no write does so earlier */
     bool writing;
     int write_errno;    /* of the last failed write; 0 once blocks have been written again */
@@ -62,6 +65,7 @@ struct oc_kv_path {
     /* Versions of the store's epochs: that the state file has, and that no restart can undo. */
     uint64_t saved_version, durable_version;
     uint64_t erased_version; /* whose dropped blocks have left its files, also after a power loss */
+    uint64_t labels_version; /* of the store's labels, which the file of models has */
     bool has_leftovers;      /* a segment's file could not be deleted */
 
     /* While it runs, an I/O thread owns `cleanings`. */
@@ -77,8 +81,11 @@ struct oc_kv_path {
     uint8_t *move_buffer; /* for compaction */
     size_t move_buffer_bytes;
     uint64_t start_ns, state_version;
-    struct oc_buf state; /* of that version; empty without memory */
-    bool state_due;      /* the file has an older one */
+    struct oc_buf state;  /* of that version; empty without memory */
+    bool state_due;       /* the file has an older one */
+    struct oc_buf models; /* likewise, for the labels */
+    uint64_t models_version;
+    bool models_due, models_saved;
     int error;
     bool probes, syncs_deletions, deletion_failed;
     uint64_t room_bytes;      /* the free space, after a probe or a failure */

@@ -140,6 +140,11 @@ static void run_write(struct oc_job *job) {
         /* Without a state the next start keeps no block, so that also makes a drop last. */
         p->state_deleted = p->error != 0 && oc_kv_files_delete_state(&p->files) == 0;
     }
+    /* Before the blocks. If it fails, their namespace is listed as unnamed after a restart. */
+    if (p->error == 0 && p->models.len > 0 &&
+        (p->models_due || oc_kv_files_lack_models(&p->files))) {
+        p->models_saved = oc_kv_files_save_models(&p->files, oc_buf_span(&p->models)) == 0;
+    }
     if (p->error == 0 && p->write.count > 0) {
         p->error = p->write.from != NULL
                        ? move_blocks(p)
@@ -190,6 +195,9 @@ static void on_written(struct oc_job *job) {
             "restored the SSD cache's deleted state file; exclude the directory from cleaners",
             OC_F_STR("path", p->files.path));
     }
+    if (p->models_saved) {
+        p->labels_version = p->models_version;
+    }
     p->saved_version = p->state_saved ? p->state_version : p->saved_version;
     p->durable_version = p->state_saved || p->state_deleted ? p->state_version : p->durable_version;
     if (p->write.count > 0 && p->error == 0) {
@@ -216,6 +224,29 @@ static void on_written(struct oc_job *job) {
     oc_kv_ssd_wake(ssd);
 }
 
+/* The labels are saved before the first blocks that need them, and otherwise with the checks. */
+static void plan_models(struct oc_kv_path *p, uint64_t now_ns) {
+    const struct oc_kv_store *store = p->ssd->store;
+    const struct oc_kv_labels *labels = oc_kv_store_labels(store);
+
+    p->models_due = p->models_saved = false;
+    if (labels->version == p->labels_version) {
+        return;
+    }
+    const struct oc_kv_label *label = NULL;
+    if (p->write.count > 0 && p->write.from == NULL) {
+        label = oc_kv_store_find_label(store, &p->write.blocks[0]->ns->name);
+    }
+    if (now_ns >= p->models_ns || p->ssd->stop_ns != 0 ||
+        (label != NULL && label->version > p->labels_version)) {
+        oc_buf_done(&p->models);
+        oc_buf_init(&p->models, OC_KV_MODELS_BYTES_MAX);
+        p->models_due = oc_kv_models_encode(labels, &p->models) == 0;
+        p->models_version = labels->version;
+        p->models_ns = now_ns + CHECK_MS * OC_NS_PER_MS;
+    }
+}
+
 static void start_write(struct oc_kv_path *p, uint64_t now_ns) {
     struct oc_kv_store *store = p->ssd->store;
 
@@ -234,7 +265,9 @@ static void start_write(struct oc_kv_path *p, uint64_t now_ns) {
     }
     /* An ordinary eviction needs no sync. The state of the next drop brings one. */
     p->syncs_deletions = p->erased_version != p->state_version || p->files.has_times;
-    if (planned || p->state_due || p->probes || now_ns >= p->check_ns) {
+    plan_models(p, now_ns);
+    if (planned || p->state_due || (p->models_due && p->ssd->stop_ns == 0) || p->probes ||
+        now_ns >= p->check_ns) {
         p->check_ns = p->ssd->stop_ns == 0 ? now_ns + CHECK_MS * OC_NS_PER_MS : UINT64_MAX;
         p->writing = true;
         p->start_ns = now_ns;
@@ -473,6 +506,7 @@ void oc_kv_ssd_close(struct oc_kv_ssd *ssd) {
         oc_kv_attachment_done(&p->attachment);
         free(p->move_buffer);
         oc_buf_done(&p->state);
+        oc_buf_done(&p->models);
         oc_kv_ring_free(p->ring);
         oc_kv_volume_done(&ssd->index, &p->volume);
         oc_kv_files_close(&p->files);

@@ -57,7 +57,7 @@ static void read_root(struct oc_span bytes) {
 /* As the only key in the object cache, after the part that all keys share. A pass must end. */
 static void purge_key(struct oc_span bytes) {
     const struct oc_kv_epochs epochs = {.floor = 1000};
-    OC_CLEANUP(oc_kv_purge_done) struct oc_kv_purge purge = {0};
+    OC_CLEANUP(oc_kv_purge_done) struct oc_kv_purge purge = {.takes_inventory = true};
     struct oc_kv_object_key key;
 
     oc_kv_name_key("p", bytes.p[0] % 2 == 0 ? &(struct oc_kv_digest){{1}} : NULL, &key);
@@ -70,7 +70,9 @@ static void purge_key(struct oc_span bytes) {
             OC_CHECK(purge.cursor.len > purge.scope.len + 2 * sizeof(struct oc_kv_digest));
             oc_kv_purge_deleted(&purge);
         } else {
-            oc_kv_purge_listed(&purge, "p", oc_span(key.text, key.len + len));
+            struct oc_kv_label_object label;
+
+            OC_CHECK(!oc_kv_purge_listed(&purge, "p", oc_span(key.text, key.len + len), &label));
         }
     }
 }

@@ -40,6 +40,7 @@ enum oc_kv_store_event_kind {
     OC_KV_ON_ENTRY_DAMAGED, /* `entry` cannot be read, and is about to be removed */
     /* These have no fields. */
     OC_KV_ON_EPOCHS,     /* their version has risen */
+    OC_KV_ON_LABEL,      /* a namespace has got a model; see labels.h */
     OC_KV_ON_SAVE_ENDED, /* a block is no longer expected */
     OC_KV_ON_GC_DUE,     /* its urgency may have risen */
     OC_KV_STORE_EVENT_KINDS

@@ -4,6 +4,7 @@
 
 #include "core/kv/block/earlier.h"
 #include "core/kv/block/expiry.h"
+#include "core/kv/block/labels.h"
 
 struct oc_kv_gc {
     enum oc_kv_gc_cause running, due;
@@ -64,6 +65,7 @@ struct oc_kv_store {
     } ssd;
     uint64_t epochs_version; /* counts the changes of `epochs` */
     struct oc_kv_epochs epochs;
+    struct oc_kv_labels labels;
     /* Of those versions: the last that dropped a namespace, the one that the sweep works on (0:
      * none), and the last whose dropped blocks have all left the pool. */
     uint64_t dropped_version, sweeping_version, swept_version;

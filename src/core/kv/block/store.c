@@ -731,6 +731,7 @@ void oc_kv_store_done(struct oc_kv_store *s) {
     oc_kv_index_done(&s->ssd.tree.index);
     oc_kv_earlier_done(&s->earlier);
     oc_kv_epochs_done(&s->epochs);
+    free(OC_TAKE(s->labels.items));
     oc_map_done(&s->namespaces);
 }
 

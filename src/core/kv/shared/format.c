@@ -63,15 +63,42 @@ static bool take_number(struct oc_span key, size_t *at, uint8_t end, uint64_t *r
     return *at > first && *at < key.len && key.p[(*at)++] == end;
 }
 
-bool oc_kv_key_parse(const char *prefix, struct oc_span key, struct oc_kv_key_parts *ret) {
+/* Returns where the rest of the key begins, or 0. */
+static size_t take_name(const char *prefix, struct oc_span key, struct oc_kv_digest *ret) {
     struct oc_kv_object_key all;
-    uint64_t generation;
 
     oc_kv_name_key(prefix, NULL, &all);
-    size_t at = all.len + 2 * sizeof ret->name + 1;
+    size_t at = all.len + 2 * sizeof *ret + 1;
     if (key.len <= at || !oc_span_starts_with(key, oc_span(all.text, all.len)) ||
         key.p[at - 1] != '/' ||
-        !oc_kv_digest_parse(oc_span_part(key, all.len, 2 * sizeof ret->name), &ret->name)) {
+        !oc_kv_digest_parse(oc_span_part(key, all.len, 2 * sizeof *ret), ret)) {
+        return 0;
+    }
+    return at;
+}
+
+void oc_kv_label_key(const char *prefix, const struct oc_kv_label_object *label,
+                     struct oc_kv_object_key *ret) {
+    oc_kv_name_key(prefix, &label->model, ret);
+    ret->len +=
+        (size_t)snprintf(ret->text + ret->len, sizeof ret->text - ret->len, "n/%s/%" PRIx64 ".",
+                         oc_kv_digest_format(&label->name).text, label->epoch);
+    OC_CHECK(ret->len < sizeof ret->text);
+}
+
+bool oc_kv_label_key_parse(const char *prefix, struct oc_span key, struct oc_kv_label_object *ret) {
+    size_t start = take_name(prefix, key, &ret->model), at = start + 2 + 2 * sizeof ret->name + 1;
+
+    return start != 0 && key.len > at && key.p[start] == 'n' && key.p[start + 1] == '/' &&
+           oc_kv_digest_parse(oc_span_part(key, start + 2, 2 * sizeof ret->name), &ret->name) &&
+           key.p[at - 1] == '/' && take_number(key, &at, '.', &ret->epoch) && at == key.len;
+}
+
+bool oc_kv_key_parse(const char *prefix, struct oc_span key, struct oc_kv_key_parts *ret) {
+    size_t at = take_name(prefix, key, &ret->name);
+    uint64_t generation;
+
+    if (at == 0) {
         return false;
     }
     ret->is_layout = oc_span_equal(oc_span_part(key, at, key.len - at), OC_SPAN_LIT("layout"));

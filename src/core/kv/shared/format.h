@@ -2,7 +2,8 @@
  *
  * A pack holds the bytes of some blocks of one namespace. Each block has a locator, which is found
  * by the block's hash and names its pack. The root holds the drops, and the generation that is part
- * of their keys. A layout holds the slot sizes of a namespace. */
+ * of their keys. A layout holds the slot sizes of a namespace. A label is an empty object, whose
+ * key says that a namespace belongs to a model. */
 #ifndef OC_CORE_KV_SHARED_FORMAT_H
 #define OC_CORE_KV_SHARED_FORMAT_H
 
@@ -41,6 +42,16 @@ struct oc_kv_key_parts {
 
 /* False unless it is a layout, a locator or a pack. */
 bool oc_kv_key_parse(const char *prefix, struct oc_span key, struct oc_kv_key_parts *ret);
+
+/* It lies among the keys of the model's name, where the purge after that model's drop meets it. */
+struct oc_kv_label_object {
+    struct oc_kv_digest model, name;
+    uint64_t epoch; /* of the name */
+};
+
+void oc_kv_label_key(const char *prefix, const struct oc_kv_label_object *label,
+                     struct oc_kv_object_key *ret);
+bool oc_kv_label_key_parse(const char *prefix, struct oc_span key, struct oc_kv_label_object *ret);
 
 struct oc_kv_locator {
     uint64_t pack;

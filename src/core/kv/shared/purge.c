@@ -10,6 +10,8 @@
 void oc_kv_purge_done(struct oc_kv_purge *p) {
     oc_kv_epochs_done(&p->done);
     oc_kv_epochs_done(&p->wanted);
+    oc_kv_epochs_done(&p->stored);
+    oc_kv_epochs_done(&p->labelled);
 }
 
 /* An entry that is just above the floor is a mark; see root.h. */
@@ -28,9 +30,14 @@ static void next_scope(struct oc_kv_purge *p, const char *prefix) {
         oc_kv_name_key(prefix, &p->wanted.items[p->next_name++].name, &p->scope);
         return;
     }
-    oc_kv_epochs_done(&p->done);
-    p->done = p->wanted;
-    p->wanted = (struct oc_kv_epochs){0};
+    if (p->awaits_drops) {
+        oc_kv_epochs_done(&p->wanted);
+    } else {
+        oc_kv_epochs_done(&p->done);
+        p->done = p->wanted;
+        p->wanted = (struct oc_kv_epochs){0};
+    }
+    p->takes_inventory = false;
     p->step = OC_KV_PURGE_IDLE;
 }
 
@@ -50,9 +57,13 @@ bool oc_kv_purge_begin(struct oc_kv_purge *p, const char *prefix,
         }
     }
     p->step = OC_KV_PURGE_LISTS;
-    p->visits_all = p->wanted.floor > p->done.floor || names > NAMES_MAX;
+    p->visits_all = p->wanted.floor > p->done.floor || names > NAMES_MAX || p->takes_inventory;
     p->next_name = p->cursor.len = 0;
-    p->has_outdated = p->has_current = false;
+    p->has_outdated = p->has_current = p->awaits_drops = false;
+    if (p->takes_inventory) {
+        oc_kv_epochs_done(&p->stored);
+        oc_kv_epochs_done(&p->labelled);
+    }
     if (p->visits_all) {
         oc_kv_name_key(prefix, NULL, &p->scope);
     } else {
@@ -66,7 +77,50 @@ static void set_cursor(struct oc_kv_purge *p, struct oc_span text) {
     memcpy(p->cursor.text, text.p, p->cursor.len);
 }
 
-void oc_kv_purge_listed(struct oc_kv_purge *p, const char *prefix, struct oc_span key) {
+/* A set that overflows then includes every name. */
+static void take_stock(const struct oc_kv_purge *p, struct oc_kv_epochs *set,
+                       const struct oc_kv_digest *name) {
+    if (p->takes_inventory) {
+        (void)oc_kv_epochs_raise(set, name, 1); /* it may be listed already */
+    }
+}
+
+/* A label stays until its namespace's drop is in the root, so no crash can lose both. */
+static bool visit_label(struct oc_kv_purge *p, const struct oc_kv_label_object *label) {
+    uint64_t epoch = oc_kv_epochs_get(&p->wanted, &label->name);
+
+    if (oc_kv_epochs_get(&p->wanted, &label->model) > epoch) {
+        p->awaits_drops = true;
+        return true;
+    }
+    if (label->epoch < epoch) {
+        p->step = OC_KV_PURGE_DELETES;
+    } else {
+        take_stock(p, &p->labelled, &label->name);
+    }
+    return false;
+}
+
+static void visit_folder(struct oc_kv_purge *p, const struct oc_kv_key_parts *parts) {
+    if (memcmp(&parts->name, &p->last_name, sizeof parts->name) != 0) {
+        p->last_name = parts->name;
+        p->has_outdated = p->has_current = false;
+    }
+    if (parts->is_layout ? p->has_outdated && !p->has_current
+                         : parts->epoch < oc_kv_epochs_get(&p->wanted, &parts->name)) {
+        p->has_outdated = true;
+        p->step = OC_KV_PURGE_DELETES;
+        return;
+    }
+    if (!parts->is_layout) {
+        take_stock(p, &p->stored, &parts->name);
+    }
+    p->has_current = true;
+    p->cursor.text[p->cursor.len++] = AFTER_ALL;
+}
+
+bool oc_kv_purge_listed(struct oc_kv_purge *p, const char *prefix, struct oc_span key,
+                        struct oc_kv_label_object *ret) {
     struct oc_kv_key_parts parts;
 
     OC_CHECK(p->step == OC_KV_PURGE_LISTS);
@@ -75,25 +129,15 @@ void oc_kv_purge_listed(struct oc_kv_purge *p, const char *prefix, struct oc_spa
         oc_span_compare(oc_span_part(key, 0, oc_min(key.len, sizeof p->cursor.text - 1)),
                         oc_span(p->cursor.text, p->cursor.len)) <= 0) {
         next_scope(p, prefix);
-        return;
+        return false;
     }
-    if (!oc_kv_key_parse(prefix, key, &parts)) {
-        set_cursor(p, key);
-        return;
+    if (oc_kv_key_parse(prefix, key, &parts)) {
+        set_cursor(p, oc_span_part(key, 0, parts.folder_len));
+        visit_folder(p, &parts);
+        return false;
     }
-    if (memcmp(&parts.name, &p->last_name, sizeof parts.name) != 0) {
-        p->last_name = parts.name;
-        p->has_outdated = p->has_current = false;
-    }
-    set_cursor(p, oc_span_part(key, 0, parts.folder_len));
-    if (parts.is_layout ? p->has_outdated && !p->has_current
-                        : parts.epoch < oc_kv_epochs_get(&p->wanted, &parts.name)) {
-        p->has_outdated = true;
-        p->step = OC_KV_PURGE_DELETES;
-        return;
-    }
-    p->has_current = true;
-    p->cursor.text[p->cursor.len++] = AFTER_ALL;
+    set_cursor(p, key);
+    return oc_kv_label_key_parse(prefix, key, ret) && visit_label(p, ret);
 }
 
 void oc_kv_purge_deleted(struct oc_kv_purge *p) {

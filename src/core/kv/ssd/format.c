@@ -4,6 +4,7 @@
 #define FRAME_MAGIC   0x49564b4fu /* "OKVI" */
 #define FLOOR_VERSION 1001u
 #define STATE_MAGIC   0x53564b4fu /* "OKVS" */
+#define MODELS_MAGIC  0x4d564b4fu /* "OKVM" */
 #define HEADER_BYTES  16u
 #define FRAME_FIXED   64u
 #define EPOCH_BYTES   40u
@@ -218,4 +219,47 @@ int oc_kv_state_parse(struct oc_span bytes, struct oc_kv_epochs *ret) {
         (void)oc_kv_epochs_raise(ret, &name, oc_load64(body.p + at + sizeof name)); /* sorts it */
     }
     return oc_kv_epochs_get(ret, NULL) <= NUMBER_MAX ? 0 : OC_E_DATA_LOSS;
+}
+
+/* ---- models ---- */
+
+int oc_kv_models_encode(const struct oc_kv_labels *labels, struct oc_buf *out) {
+    static const uint8_t header[HEADER_BYTES];
+    size_t start = out->len;
+    int r = oc_buf_append(out, header, sizeof header);
+
+    for (size_t i = 0; r == 0 && i < labels->count; i++) {
+        const struct oc_kv_label *label = &labels->items[i];
+
+        for (size_t k = 0; r == 0 && k < label->model_count; k++) {
+            const struct oc_kv_digest pair[] = {label->name, label->models[k]};
+
+            r = oc_buf_append(out, pair, sizeof pair);
+        }
+    }
+    if (r != 0) {
+        out->len = start;
+        return OC_E_EXHAUSTED;
+    }
+    (void)seal_record(out->data + start, out->data + out->len, MODELS_MAGIC,
+                      OC_KV_SSD_VERSION); /* its length is known */
+    return 0;
+}
+
+int oc_kv_models_parse(struct oc_span bytes, struct oc_kv_store *store) {
+    struct oc_kv_digest pair[2];
+    struct oc_span body;
+    int r = take_record(&bytes, MODELS_MAGIC, OC_KV_SSD_VERSION, &body);
+
+    if (r != 0) {
+        return r;
+    }
+    if (bytes.len > 0 || body.len % sizeof pair != 0 || body.len > OC_KV_MODELS_BYTES_MAX) {
+        return OC_E_DATA_LOSS;
+    }
+    for (size_t at = 0; at < body.len; at += sizeof pair) {
+        memcpy(pair, body.p + at, sizeof pair);
+        oc_kv_store_add_label(store, &pair[0], &pair[1]);
+    }
+    return 0;
 }

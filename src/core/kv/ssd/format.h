@@ -16,11 +16,13 @@
  * erased: a block whose checksum and hash are zeros. Its link has zeros for a hash.
  * times: a third file of a segment, only with a maximum age. For each block of its frames, the Unix
  *        time (4) of its last use that was recorded; 0 if that is unknown.
- * state: floor (8), then for each dropped namespace its name (32) and epoch (8) */
+ * state: floor (8), then for each dropped namespace its name (32) and epoch (8)
+ * models: a file of its own. For each label, the namespace's name (32) and its model (32). */
 #ifndef OC_CORE_KV_SSD_FORMAT_H
 #define OC_CORE_KV_SSD_FORMAT_H
 
 #include "base/mem.h"
+#include "core/kv/block/labels.h"
 #include "core/kv/ssd/index.h"
 
 #define OC_KV_SSD_VERSION        1u
@@ -28,6 +30,7 @@
 #define OC_KV_FRAME_SLOTS_MAX    2048u
 #define OC_KV_STATE_BYTES(names) (24u + 40u * (size_t)(names))
 #define OC_KV_STATE_BYTES_MAX    OC_KV_STATE_BYTES(OC_KV_EPOCHS_MAX)
+#define OC_KV_MODELS_BYTES_MAX   (16u + 64u * OC_KV_LABELS_MAX * OC_KV_LABEL_MODELS)
 
 /* `checksums` and `keys` point into the parsed bytes. */
 struct oc_kv_frame {
@@ -61,5 +64,10 @@ int oc_kv_state_parse(struct oc_span bytes, struct oc_kv_epochs *ret);
  * own, so that no reader of states takes it for the whole table. */
 int oc_kv_floor_encode(uint64_t floor, struct oc_buf *out);
 int oc_kv_floor_parse(struct oc_span bytes, uint64_t *ret);
+
+/* Appends the record of the labels. OC_E_EXHAUSTED without memory. */
+int oc_kv_models_encode(const struct oc_kv_labels *labels, struct oc_buf *out);
+/* Adds them to the store's, or none if it fails as oc_kv_state_parse does. */
+int oc_kv_models_parse(struct oc_span bytes, struct oc_kv_store *store);
 
 #endif

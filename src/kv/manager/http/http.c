@@ -277,6 +277,28 @@ static void drop_blocks(struct oc_call *call, struct oc_kv_manager *m) {
     }
 }
 
+static void on_inquired(void *call, json_t *page) {
+    oc_call_set_user(call, NULL);
+    if (page != NULL) {
+        oc_kv_http_reply(call, 200, page);
+    } else {
+        oc_kv_http_error(call, 503, "the manager is shutting down, or is out of memory");
+    }
+}
+
+static void inquire_erasure(struct oc_call *call, struct oc_kv_manager *m) {
+    const struct oc_span query = oc_http_call_query(call);
+    struct oc_kv_inquiry *inquiry;
+
+    if (query.len > 0 && !oc_span_equal(query, OC_SPAN_LIT("unnamed=1"))) {
+        oc_kv_http_error(call, 400, "the only parameter is unnamed=1");
+    } else if (oc_kv_inquiry_start(&m->dropper, query.len > 0, on_inquired, call, &inquiry) != 0) {
+        oc_kv_http_error(call, 503, "the manager is shutting down, or too many callers are asking");
+    } else {
+        oc_call_set_user(call, inquiry);
+    }
+}
+
 struct cleanup {
     struct oc_timer timer;
     struct oc_call *call;
@@ -419,6 +441,10 @@ static bool is_drop(struct oc_call *call) {
     return oc_span_equal(oc_http_call_path(call), OC_SPAN_LIT("/cache/drop"));
 }
 
+static bool is_erasure(struct oc_call *call) {
+    return oc_span_equal(oc_http_call_path(call), OC_SPAN_LIT("/cache/erasure"));
+}
+
 static bool is_cleanup(struct oc_call *call) {
     return oc_span_equal(oc_http_call_path(call), OC_SPAN_LIT("/cache/memory/cleanup"));
 }
@@ -442,6 +468,8 @@ static void admin_start(struct oc_call *call, void *service) {
         drain(call, m, oc_span_equal(path, OC_SPAN_LIT("/drain/cancel")));
     } else if (is_drop(call)) {
         drop_blocks(call, m);
+    } else if (is_erasure(call)) {
+        inquire_erasure(call, m);
     } else if (is_probe(call)) {
         probe_peer(call, m);
     } else {
@@ -463,6 +491,8 @@ static void admin_closed(struct oc_call *call, int code) {
         oc_kv_probe_cancel(oc_call_user(call));
     } else if (oc_call_user(call) != NULL && is_drop(call)) {
         oc_kv_drop_cancel(oc_call_user(call));
+    } else if (oc_call_user(call) != NULL && is_erasure(call)) {
+        oc_kv_inquiry_cancel(oc_call_user(call));
     } else if (oc_call_user(call) != NULL && is_cleanup(call)) {
         cleanup_free(oc_call_user(call));
     } else if (oc_call_user(call) != NULL) {
@@ -515,6 +545,7 @@ struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {
         {.path = OC_KV_CLUSTER_IDENTITIES_PATH, .calls = &oc_kv_ceiling_calls},
         {.path = "/namespaces", .handle = namespaces},
         {.path = "/cache/drop", .calls = &admin},
+        {.path = "/cache/erasure", .calls = &admin},
         {.path = "/placement", .calls = &admin},
         {.path = "/pooling", .handle = pooling},
         {.path = "/drain", .calls = &admin},
