@@ -551,8 +551,9 @@ const struct oc_kv_departed *oc_kv_members_departed(const struct oc_kv_members *
     return &m->machine.departed;
 }
 
-void oc_kv_members_note_departed(struct oc_kv_members *m, const struct oc_kv_member *member) {
-    oc_kv_departed_note_report(&m->machine.departed, &m->machine.view, member);
+void oc_kv_members_note_departed(struct oc_kv_members *m, const struct oc_kv_member *member,
+                                 uint64_t silence_ends_ns) {
+    oc_kv_departed_note_report(&m->machine.departed, &m->machine.view, member, silence_ends_ns);
 }
 
 uint64_t oc_kv_members_predecessor_ns(const struct oc_kv_members *m) {

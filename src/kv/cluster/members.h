@@ -122,7 +122,8 @@ bool oc_kv_members_is_known(const struct oc_kv_members *m);
 struct oc_kv_drop_write *oc_kv_members_write_drops(struct oc_kv_members *m);
 /* The managers that have left without a goodbye, and another manager's report of one. */
 const struct oc_kv_departed *oc_kv_members_departed(const struct oc_kv_members *m);
-void oc_kv_members_note_departed(struct oc_kv_members *m, const struct oc_kv_member *member);
+void oc_kv_members_note_departed(struct oc_kv_members *m, const struct oc_kv_member *member,
+                                 uint64_t silence_ends_ns);
 /* While we wait for our node id: by when a dead holder's lease should have expired. Otherwise 0. */
 uint64_t oc_kv_members_predecessor_ns(const struct oc_kv_members *m);
 unsigned oc_kv_members_ttl_s(const struct oc_kv_members *m);

@@ -46,6 +46,7 @@ static void *list_departed(const struct oc_kv_dropper *d, Orbitkv__V1__Epochs *r
     struct {
         ProtobufCBinaryData fields[REPORTS_MAX];
         struct oc_kv_value values[REPORTS_MAX];
+        uint32_t left_ms[REPORTS_MAX];
     } *list = departed->count > 0 ? malloc(sizeof *list) : NULL;
 
     for (size_t i = departed->count; list != NULL && i-- > 0 && ret->n_departed < REPORTS_MAX;) {
@@ -53,6 +54,10 @@ static void *list_departed(const struct oc_kv_dropper *d, Orbitkv__V1__Epochs *r
             struct oc_kv_value *value = &list->values[ret->n_departed];
 
             oc_kv_member_encode(&departed->items[i].member, value);
+            list->left_ms[ret->n_departed_ms++] =
+                (uint32_t)(oc_excess(departed->items[i].silence_ends_ns, oc_mono_ns()) /
+                           OC_NS_PER_MS);
+            ret->departed_ms = list->left_ms;
             list->fields[ret->n_departed++] = oc_kv_field(value->text, value->len);
             ret->departed = list->fields;
         }
@@ -62,10 +67,14 @@ static void *list_departed(const struct oc_kv_dropper *d, Orbitkv__V1__Epochs *r
 
 static void learn_departed(struct oc_kv_dropper *d, const Orbitkv__V1__Epochs *reply) {
     for (size_t i = 0; i < oc_min(reply->n_departed, REPORTS_MAX); i++) {
+        uint64_t left_ns = OC_KV_SILENCE_NS;
         struct oc_kv_member member;
 
+        if (i < reply->n_departed_ms) {
+            left_ns = oc_min(left_ns, reply->departed_ms[i] * OC_NS_PER_MS);
+        }
         if (oc_kv_member_decode(oc_kv_field_span(reply->departed[i]), &member) == 0) {
-            oc_kv_members_note_departed(d->members, &member);
+            oc_kv_members_note_departed(d->members, &member, oc_mono_ns() + left_ns);
         }
     }
 }

@@ -435,7 +435,7 @@ static void test_script(void **state) {
 }
 
 static void test_a_silent_manager_is_written_off_until_it_answers(void **state) {
-    struct oc_kv_departed_member e = {0};
+    struct oc_kv_departed_member e = {.silence_ends_ns = 3 * OC_KV_SILENCE_NS};
 
     (void)state;
     oc_kv_departed_note_call(&e, OC_KV_DEPARTED_SILENT, 2 * OC_KV_SILENCE_NS);
@@ -445,6 +445,33 @@ static void test_a_silent_manager_is_written_off_until_it_answers(void **state) 
     assert_false(oc_kv_departed_may_run(&e));
     oc_kv_departed_note_call(&e, OC_KV_DEPARTED_RUNNING, 4 * OC_KV_SILENCE_NS);
     assert_true(oc_kv_departed_may_run(&e));
+    oc_kv_departed_note_call(&e, OC_KV_DEPARTED_SILENT, 5 * OC_KV_SILENCE_NS - 1);
+    assert_true(oc_kv_departed_may_run(&e));
+}
+
+static void test_silence_counts_from_the_departure_on_every_manager(void **state) {
+    const struct oc_kv_member dead = {.node_id = "b", .endpoint = "10.0.0.2:1"};
+    struct oc_kv_departed witness = {0}, late = {0}, restarted = {0};
+    struct oc_kv_departed *const all[] = {&witness, &late, &restarted};
+    struct oc_kv_member_view view;
+
+    (void)state;
+    oc_kv_member_view_init(&view, 1);
+    oc_kv_departed_note_left(&witness, &dead, 1);
+    oc_kv_departed_note_left(&late, &dead, OC_KV_SILENCE_NS / 2);
+    oc_kv_departed_note_report(&late, &view, &dead, witness.items[0].silence_ends_ns);
+    oc_kv_departed_note_report(&restarted, &view, &dead, witness.items[0].silence_ends_ns);
+    for (size_t i = 0; i < OC_ARRAY_LEN(all); i++) {
+        struct oc_kv_departed_member *e = all[i]->items;
+
+        assert_int_equal(all[i]->count, 1);
+        oc_kv_departed_note_call(e, OC_KV_DEPARTED_SILENT, OC_KV_SILENCE_NS);
+        assert_true(oc_kv_departed_may_run(e));
+        oc_kv_departed_note_call(e, OC_KV_DEPARTED_SILENT, OC_KV_SILENCE_NS + 1);
+        assert_false(oc_kv_departed_may_run(e));
+        oc_kv_departed_done(all[i]);
+    }
+    oc_kv_member_view_clear(&view);
 }
 
 /* As in a rolling upgrade of pods that get new addresses. */
@@ -466,7 +493,7 @@ static void test_a_successor_stands_in_only_for_a_goodbye_that_cannot_be_said(vo
         assert_int_equal(seen.count, 1);
         oc_kv_departed_note_registered(&seen, &successor);
         assert_int_equal(seen.count, says_goodbye);
-        oc_kv_departed_note_report(&reported, &view, &old);
+        oc_kv_departed_note_report(&reported, &view, &old, 1);
         assert_int_equal(reported.count, says_goodbye);
         oc_kv_departed_done(&seen);
         oc_kv_departed_done(&reported);
@@ -557,6 +584,7 @@ int main(void) {
         TEST(test_retried_claim_writes_the_same_record),
         TEST(test_backoff_settles_between_1500_ms_and_3_s),
         TEST(test_a_silent_manager_is_written_off_until_it_answers),
+        TEST(test_silence_counts_from_the_departure_on_every_manager),
         TEST(test_a_successor_stands_in_only_for_a_goodbye_that_cannot_be_said),
         TEST(test_invalid_settings),
     };

@@ -5,6 +5,7 @@
 
 #include "base/check.h"
 #include "base/hash.h"
+#include "base/minmax.h"
 #include "core/kv/member/record.h"
 
 /* All members depart at once when etcd loses its data. */
@@ -80,7 +81,8 @@ static size_t victim(const struct oc_kv_departed *d) {
     return 0;
 }
 
-static void append(struct oc_kv_departed *d, const struct oc_kv_member *member) {
+static void append(struct oc_kv_departed *d, const struct oc_kv_member *member,
+                   uint64_t silence_ends_ns) {
     if (d->count == d->capacity) {
         grow(d);
     }
@@ -88,7 +90,8 @@ static void append(struct oc_kv_departed *d, const struct oc_kv_member *member) 
         remove_at(d, victim(d));
     }
     if (OC_COUNT(d->count < d->capacity)) {
-        d->items[d->count++] = (struct oc_kv_departed_member){.member = *member};
+        d->items[d->count++] =
+            (struct oc_kv_departed_member){.member = *member, .silence_ends_ns = silence_ends_ns};
     }
 }
 
@@ -105,7 +108,7 @@ void oc_kv_departed_note_left(struct oc_kv_departed *d, const struct oc_kv_membe
     d->last_ns = now_ns;
     remove_at(d, position(d, member));
     if (!member->said_goodbye) {
-        append(d, member);
+        append(d, member, now_ns + OC_KV_SILENCE_NS);
     }
 }
 
@@ -127,20 +130,32 @@ void oc_kv_departed_note_view(struct oc_kv_departed *d, const struct oc_kv_membe
 }
 
 void oc_kv_departed_note_report(struct oc_kv_departed *d, const struct oc_kv_member_view *view,
-                                const struct oc_kv_member *member) {
-    if (position(d, member) == d->count && !is_replaced(member, view)) {
-        append(d, member);
+                                const struct oc_kv_member *member, uint64_t silence_ends_ns) {
+    struct oc_kv_departed_member *e = oc_kv_departed_find(d, &member->incarnation);
+
+    if (e != NULL && !e->has_answered) { /* we may have seen it leave late, after an outage */
+        e->silence_ends_ns = oc_min(e->silence_ends_ns, silence_ends_ns);
+    } else if (position(d, member) == d->count && !is_replaced(member, view)) {
+        append(d, member, silence_ends_ns);
+    }
+}
+
+/* Its time begins when its key has gone. */
+static void forget_key(struct oc_kv_departed_member *e, uint64_t now_ns) {
+    if (e->key_revision != 0) {
+        e->key_revision = 0;
+        e->silence_ends_ns = now_ns + OC_KV_SILENCE_NS;
     }
 }
 
 void oc_kv_departed_note_pending(struct oc_kv_departed *d, const struct oc_kv_member_view *view,
-                                 const struct oc_etcd_kv *kv) {
+                                 const struct oc_etcd_kv *kv, uint64_t now_ns) {
     uint64_t key_hash = oc_hash_key(kv->key);
     struct oc_kv_member member;
 
     for (size_t at = 0; at < d->count; at++) {
         if (d->items[at].key_hash == key_hash) {
-            d->items[at].key_revision = 0;
+            forget_key(&d->items[at], now_ns);
         }
     }
     if (kv->deleted || oc_kv_member_decode(kv->value, &member) != 0) {
@@ -152,7 +167,7 @@ void oc_kv_departed_note_pending(struct oc_kv_departed *d, const struct oc_kv_me
     if (is_goodbye || is_replaced(&member, view)) {
         return;
     }
-    append(d, &member);
+    append(d, &member, now_ns + OC_KV_SILENCE_NS);
     size_t at = position(d, &member);
     if (at < d->count) {
         d->items[at].key_hash = key_hash;
@@ -160,9 +175,9 @@ void oc_kv_departed_note_pending(struct oc_kv_departed *d, const struct oc_kv_me
     }
 }
 
-void oc_kv_departed_forget_keys(struct oc_kv_departed *d) {
+void oc_kv_departed_forget_keys(struct oc_kv_departed *d, uint64_t now_ns) {
     for (size_t at = 0; at < d->count; at++) {
-        d->items[at].key_revision = 0;
+        forget_key(&d->items[at], now_ns);
     }
 }
 
@@ -179,11 +194,14 @@ struct oc_kv_departed_member *oc_kv_departed_find(const struct oc_kv_departed *d
 void oc_kv_departed_note_call(struct oc_kv_departed_member *e, enum oc_kv_departed_state outcome,
                               uint64_t now_ns) {
     OC_CHECK(outcome != OC_KV_DEPARTED_UNASKED && outcome != OC_KV_DEPARTED_WRITTEN_OFF);
-    if (outcome != OC_KV_DEPARTED_SILENT || e->state < OC_KV_DEPARTED_SILENT) {
-        e->state = outcome;
-        e->silent_since_ns = now_ns;
-    } else if (e->state == OC_KV_DEPARTED_SILENT &&
-               now_ns - e->silent_since_ns >= OC_KV_SILENCE_NS) {
+    if (outcome == OC_KV_DEPARTED_SILENT && e->state == OC_KV_DEPARTED_GONE) {
+        return;
+    }
+    e->state = outcome;
+    if (outcome == OC_KV_DEPARTED_RUNNING) {
+        e->has_answered = true;
+        e->silence_ends_ns = now_ns + OC_KV_SILENCE_NS;
+    } else if (outcome == OC_KV_DEPARTED_SILENT && now_ns >= e->silence_ends_ns) {
         e->state = OC_KV_DEPARTED_WRITTEN_OFF;
     }
 }

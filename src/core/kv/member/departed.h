@@ -11,21 +11,23 @@
 #include "core/kv/member/etcd_ops.h"
 #include "core/kv/member/view.h"
 
-/* A dead host never answers, so drops name a silent one only for this long. */
+/* A dead host never answers, so drops name a silent one only for this long after it has left
+ * etcd or last answered. Reports carry the time that is left, so all managers agree. */
 #define OC_KV_SILENCE_NS (600 * OC_NS_PER_S)
 
 enum oc_kv_departed_state {
     OC_KV_DEPARTED_UNASKED,
     OC_KV_DEPARTED_RUNNING,     /* it answered the last call, if only to refuse it */
     OC_KV_DEPARTED_SILENT,      /* it did not */
-    OC_KV_DEPARTED_WRITTEN_OFF, /* silent for OC_KV_SILENCE_NS; no drop waits for it */
+    OC_KV_DEPARTED_WRITTEN_OFF, /* silent after `silence_ends_ns`; no drop waits for it */
     OC_KV_DEPARTED_GONE,        /* nothing, or another process, listens at its address */
 };
 
 struct oc_kv_departed_member {
     struct oc_kv_member member;
     enum oc_kv_departed_state state;
-    uint64_t silent_since_ns;
+    uint64_t silence_ends_ns;
+    bool has_answered; /* since it left, so no report can shorten its time */
     /* Its key under pending/: a hash of the name, and the revision. 0 if it has none. */
     uint64_t key_hash;
     int64_t key_revision;
@@ -47,13 +49,13 @@ void oc_kv_departed_note_view(struct oc_kv_departed *d, const struct oc_kv_membe
                               const struct oc_kv_member_view *after, uint64_t now_ns);
 /* Another manager has seen it leave, perhaps before this one started. */
 void oc_kv_departed_note_report(struct oc_kv_departed *d, const struct oc_kv_member_view *view,
-                                const struct oc_kv_member *member);
+                                const struct oc_kv_member *member, uint64_t silence_ends_ns);
 
 /* A key under pending/ was written or deleted. */
 void oc_kv_departed_note_pending(struct oc_kv_departed *d, const struct oc_kv_member_view *view,
-                                 const struct oc_etcd_kv *kv);
+                                 const struct oc_etcd_kv *kv, uint64_t now_ns);
 /* Before those keys are read again. */
-void oc_kv_departed_forget_keys(struct oc_kv_departed *d);
+void oc_kv_departed_forget_keys(struct oc_kv_departed *d, uint64_t now_ns);
 
 /* Or NULL. It is valid until the next change. */
 struct oc_kv_departed_member *oc_kv_departed_find(const struct oc_kv_departed *d,

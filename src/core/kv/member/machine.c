@@ -553,7 +553,7 @@ static void apply_flags(const struct oc_kv_membership *m, struct oc_kv_member_vi
 static void apply_pending(const struct step *s, const struct oc_kv_member_view *view,
                           const struct oc_etcd_kv *kv) {
     if (oc_span_starts_with(kv->key, oc_span_str(s->m->pending.prefix))) {
-        oc_kv_departed_note_pending(&s->m->departed, view, kv);
+        oc_kv_departed_note_pending(&s->m->departed, view, kv, s->now_ns);
     }
 }
 
@@ -649,7 +649,7 @@ static void on_page(const struct step *s, const struct oc_etcd_reply *reply) {
     }
     if (m->revision == 0) {
         m->revision = reply->revision;
-        oc_kv_departed_forget_keys(&m->departed);
+        oc_kv_departed_forget_keys(&m->departed, s->now_ns);
         oc_kv_drop_keys_forget_parts(&m->drops);
     }
     if (apply_keys(s, &m->staged, reply) && !reply->more) {
