@@ -5,8 +5,11 @@
 #include <stdlib.h>
 
 #include "base/log.h"
+#include "base/minmax.h"
+#include "core/kv/block/expiry.h"
 
 #define FLUSH_MS           5u
+#define EXPIRY_MS          1000u
 #define TOPICS_MAX         256u
 #define DESCRIPTIONS_BYTES (32u << 20)
 
@@ -47,11 +50,12 @@ static void collect(struct oc_metrics *m, void *events) {
 
 static void flush_topic(struct oc_kv_topic *t) {
     struct oc_kv_events *e = t->events;
-    struct oc_span payload = oc_kv_event_batch_take(&t->batch, oc_loop_now(e->flush.loop).wall_ns);
+    const struct oc_kv_event_payload payload =
+        oc_kv_event_batch_take(&t->batch, oc_loop_now(e->flush.loop).wall_ns);
 
     if (payload.len > 0) {
         oc_metrics_inc(e->metrics,
-                       oc_kv_publisher_send(&e->publisher, t->text, payload) ? M_BATCHES : M_LOST,
+                       oc_kv_publisher_send(&e->publisher, t->text, &payload) ? M_BATCHES : M_LOST,
                        0);
     }
 }
@@ -63,10 +67,10 @@ static void flush_all(struct oc_timer *timer) {
 }
 
 static void add(struct oc_kv_topic *t, enum oc_kv_event_kind kind, uint64_t hash,
-                const struct oc_kv_description *what) {
+                const struct oc_kv_event_origin *origin, const struct oc_kv_description *what) {
     struct oc_timer *timer = &t->events->flush;
 
-    if (oc_kv_event_batch_add(&t->batch, kind, hash, what) ||
+    if (oc_kv_event_batch_add(&t->batch, kind, hash, origin, what) ||
         (!oc_timer_running(timer) && oc_timer_start(timer, FLUSH_MS, 0) != 0)) {
         flush_topic(t);
     }
@@ -76,15 +80,29 @@ static bool is_of(const struct oc_kv_topic *t, const struct oc_kv_digest *name) 
     return t != t->events->own && memcmp(&t->name, name, sizeof *name) == 0;
 }
 
+/* A block that returns from a peer is older than its event. */
+static uint32_t last_use_s(const struct oc_kv_namespace *ns, struct oc_span hash) {
+    if (oc_kv_store_max_age_s(ns->store) == 0) {
+        return 0;
+    }
+    const struct oc_kv_block *b = oc_kv_store_find_code(ns->store, oc_kv_code(ns, hash));
+    if (b == NULL || oc_kv_block_used_s(b) == 0) {
+        return oc_kv_store_time_s(ns->store);
+    }
+    return oc_kv_block_used_s(b);
+}
+
 static void on_change(void *events, const struct oc_kv_store_event *change) {
     struct oc_kv_events *e = events;
     const struct oc_kv_namespace *ns = change->ns;
     const struct oc_span hash = change->hash;
     bool present = change->present;
     const struct oc_kv_description *what = NULL;
+    struct oc_kv_event_origin origin = {.name = ns->name, .epoch = ns->epoch};
     unsigned kind = REMOVED;
 
     if (present) {
+        origin.used_s = last_use_s(ns, hash);
         what = oc_kv_descriptions_find(&e->descriptions[ns->share], &ns->name, hash);
         kind = what != NULL ? WITH_TOKENS : WITHOUT_TOKENS;
     }
@@ -94,9 +112,38 @@ static void on_change(void *events, const struct oc_kv_store_event *change) {
 
         if (t == e->own || is_of(t, &ns->name)) {
             add(t, present ? OC_KV_EVENT_STORED : OC_KV_EVENT_REMOVED,
-                oc_kv_event_hash(hash, t->hash_bytes), what);
+                oc_kv_event_hash(hash, t->hash_bytes), present ? &origin : NULL, what);
         }
     }
+}
+
+/* ---- dropped and expired blocks ---- */
+
+bool oc_kv_events_are_erased(const struct oc_kv_events *e) {
+    return e->store == NULL ||
+           e->publisher.filtered_version == oc_kv_store_epochs_version(e->store);
+}
+
+static void filter_replay(struct oc_timer *timer) {
+    struct oc_kv_events *e = OC_CONTAINER(timer, struct oc_kv_events, filter);
+    uint32_t max_age_s = oc_kv_store_max_age_s(e->store), expired_s = 0;
+    bool has_drops = !oc_kv_events_are_erased(e);
+
+    if (!has_drops && max_age_s == 0) {
+        return;
+    }
+    if (max_age_s > 0) {
+        expired_s = (uint32_t)oc_excess(oc_kv_store_time_s(e->store), max_age_s);
+    }
+    flush_all(&e->flush);
+    oc_kv_publisher_filter(&e->publisher, has_drops ? oc_kv_store_epochs(e->store) : NULL,
+                           expired_s, oc_kv_store_epochs_version(e->store));
+    (void)OC_COUNT(oc_timer_start(timer, has_drops ? FLUSH_MS : EXPIRY_MS, 0) == 0);
+}
+
+static void on_drop(void *events, const struct oc_kv_store_event *change) {
+    (void)change; /* it has no fields */
+    (void)OC_COUNT(oc_timer_start(&((struct oc_kv_events *)events)->filter, 0, 0) == 0);
 }
 
 /* ---- topics ---- */
@@ -137,7 +184,7 @@ static struct oc_kv_topic *topic_ref(struct oc_kv_events *e, const char *text,
     e->topic_count[share]++;
     oc_metrics_add(e->metrics, M_TOPICS, 0, 1);
     if (is_new) {
-        add(t, OC_KV_EVENT_CLEARED, 0, NULL);
+        add(t, OC_KV_EVENT_CLEARED, 0, NULL, NULL);
     }
     return t;
 }
@@ -203,6 +250,9 @@ void oc_kv_events_start(struct oc_kv_events *e, struct oc_loop *loop, struct oc_
     oc_kv_store_listen(store, OC_KV_ON_CHANGE, &e->changes, on_change, e);
     oc_list_init(&e->topics);
     oc_timer_init(&e->flush, loop, flush_all);
+    oc_timer_init(&e->filter, loop, filter_replay);
+    oc_kv_store_listen(store, OC_KV_ON_EPOCHS, &e->drops, on_drop, e);
+    on_drop(e, NULL);
     for (size_t i = 0; i < oc_kv_store_share_count(store); i++) {
         oc_kv_descriptions_init(&e->descriptions[i],
                                 DESCRIPTIONS_BYTES / oc_kv_store_share_count(store),
@@ -218,6 +268,8 @@ void oc_kv_events_stop(struct oc_kv_events *e) {
         }
         e->store = NULL;
         oc_kv_listener_stop(&e->changes);
+        oc_kv_listener_stop(&e->drops);
+        oc_timer_done(&e->filter);
         oc_kv_topic_release(OC_TAKE(e->own));
         OC_CHECK(oc_list_empty(&e->topics));
         oc_timer_done(&e->flush);

@@ -27,11 +27,11 @@ struct oc_kv_events {
     struct oc_kv_event_publisher publisher;
     struct oc_kv_descriptions descriptions[OC_KV_SHARES_MAX];
     struct oc_kv_store *store; /* NULL: not publishing */
-    struct oc_kv_listener changes;
+    struct oc_kv_listener changes, drops;
     struct oc_list topics;
     size_t topic_count[OC_KV_SHARES_MAX];
     struct oc_kv_topic *own;
-    struct oc_timer flush;
+    struct oc_timer flush, filter;
     struct oc_metrics *metrics;
 };
 
@@ -42,6 +42,9 @@ void oc_kv_events_start(struct oc_kv_events *e, struct oc_loop *loop, struct oc_
 /* Sends what is left. Engines' topics must have been released. */
 void oc_kv_events_stop(struct oc_kv_events *e);
 void oc_kv_events_close(struct oc_kv_events *e); /* after the control loop has stopped */
+
+/* Whether the replay buffer has no block of any drop that the store knows. */
+bool oc_kv_events_are_erased(const struct oc_kv_events *e);
 
 /* Handles an engine's message. The first for a namespace handle sets *topic, unless there are too
  * many. OC_E_INVALID if the message is malformed. */

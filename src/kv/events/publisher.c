@@ -34,8 +34,17 @@ struct batch {
     struct oc_kv_event_publisher *publisher;
     _Atomic unsigned refs; /* ours, and one for each message in ZeroMQ's queues */
     uint64_t sequence;
-    size_t topic_len, len;
-    uint8_t bytes[]; /* the payload, then the topic */
+    struct oc_kv_event_payload payload;
+    struct oc_span topic;
+    size_t size;                     /* of the payload and its marks, as allocated */
+    struct oc_kv_event_mark marks[]; /* then the payload and the topic */
+};
+
+struct filter_letter {
+    struct oc_letter letter;
+    struct oc_kv_event_publisher *publisher;
+    struct oc_kv_event_filter filter;
+    uint64_t version;
 };
 
 struct message {
@@ -79,7 +88,7 @@ static void batch_unref(void *bytes, void *batch) {
 
     b->publisher->held_bytes -= bytes != NULL ? MESSAGE_BYTES : 0;
     if (atomic_fetch_sub(&b->refs, 1) == 1) {
-        b->publisher->held_bytes -= b->len;
+        b->publisher->held_bytes -= b->size;
         free(b);
     }
 }
@@ -93,11 +102,11 @@ static void limit_queues(struct oc_kv_event_publisher *p) {
 
 static void send_batch(struct oc_kv_event_publisher *p, unsigned which, struct batch *b) {
     const uint64_t sequence = htobe64(b->sequence);
-    const struct oc_span head[] = {oc_span(b->bytes + b->len, b->topic_len), oc_span(&sequence, 8)};
+    const struct oc_span head[] = {b->topic, oc_span(&sequence, 8)};
     struct oc_zmq_msg payload;
 
     send_frames(p, which, head, OC_ARRAY_LEN(head), true);
-    if (p->zmq.msg_init_data(&payload, b->bytes, b->len, batch_unref, b) != 0) {
+    if (p->zmq.msg_init_data(&payload, b->payload.bytes, b->payload.len, batch_unref, b) != 0) {
         send_frames(p, which, &OC_SPAN_EMPTY, 1, false); /* the message must end */
         return;
     }
@@ -210,7 +219,7 @@ static void forget_oldest(struct oc_kv_event_publisher *p) {
     struct batch *b = OC_CONTAINER(oc_list_pop_front(&p->kept), struct batch, link);
 
     p->kept_count--;
-    p->kept_bytes -= b->len;
+    p->kept_bytes -= b->size;
     batch_unref(NULL, b);
 }
 
@@ -218,10 +227,10 @@ static void on_batch(struct oc_letter *letter) {
     struct batch *b = OC_CONTAINER(letter, struct batch, letter);
     struct oc_kv_event_publisher *p = b->publisher;
 
-    p->posted_bytes -= b->len;
+    p->posted_bytes -= b->size;
     oc_list_push_back(&p->kept, &b->link);
     p->kept_count++;
-    p->kept_bytes += b->len;
+    p->kept_bytes += b->size;
     if (p->context != NULL) {
         serve_live(p);
         limit_queues(p);
@@ -231,28 +240,94 @@ static void on_batch(struct oc_letter *letter) {
     }
 }
 
-bool oc_kv_publisher_send(struct oc_kv_event_publisher *p, const char *topic,
-                          struct oc_span payload) {
-    struct oc_span name = oc_span_str(topic);
-    struct batch *b =
-        p->posted_bytes < KEPT_BYTES_MAX ? malloc(sizeof *b + payload.len + name.len) : NULL;
+/* NULL without memory. */
+static struct batch *batch_new(struct oc_kv_event_publisher *p, uint64_t sequence,
+                               struct oc_span topic, const struct oc_kv_event_payload *payload) {
+    size_t mark_bytes = payload->mark_count * sizeof *payload->marks;
+    struct batch *b = malloc(sizeof *b + mark_bytes + payload->len + topic.len);
 
-    p->sequence++;
     if (b == NULL) {
-        return false;
+        return NULL;
     }
+    uint8_t *bytes = (uint8_t *)b->marks + mark_bytes;
     *b = (struct batch){.letter = {.fn = on_batch},
                         .publisher = p,
                         .refs = 1,
-                        .sequence = p->sequence - 1,
-                        .topic_len = name.len,
-                        .len = payload.len};
-    memcpy(b->bytes, payload.p, payload.len);
-    memcpy(b->bytes + payload.len, name.p, name.len);
-    p->posted_bytes += payload.len;
-    p->held_bytes += payload.len;
+                        .sequence = sequence,
+                        .payload = {bytes, payload->len, b->marks, payload->mark_count},
+                        .topic = oc_span(bytes + payload->len, topic.len),
+                        .size = mark_bytes + payload->len};
+    memcpy(b->marks, payload->marks, mark_bytes);
+    memcpy(bytes, payload->bytes, payload->len);
+    memcpy(bytes + payload->len, topic.p, topic.len);
+    p->held_bytes += b->size;
+    return b;
+}
+
+bool oc_kv_publisher_send(struct oc_kv_event_publisher *p, const char *topic,
+                          const struct oc_kv_event_payload *payload) {
+    uint64_t sequence = p->sequence++;
+    struct batch *b = p->posted_bytes < KEPT_BYTES_MAX
+                          ? batch_new(p, sequence, oc_span_str(topic), payload)
+                          : NULL;
+
+    if (b == NULL) {
+        return false;
+    }
+    p->posted_bytes += b->size;
     oc_loop_post(oc_workers_loop(p->thread, 0), &b->letter);
     return true;
+}
+
+/* ZeroMQ may still be sending the batch, so a copy takes its place. Without memory it is lost. */
+static void filter_batch(struct batch *b, const struct oc_kv_event_filter *filter) {
+    struct oc_kv_event_publisher *p = b->publisher;
+    struct batch *copy = batch_new(p, b->sequence, b->topic, &b->payload);
+
+    if (copy != NULL) {
+        oc_kv_event_filter_apply(filter, &copy->payload);
+        oc_list_push_back(&b->link, &copy->link); /* just before it */
+    } else {
+        p->kept_count--;
+    }
+    p->kept_bytes = p->kept_bytes - b->size + (copy != NULL ? copy->size : 0);
+    oc_list_remove(&b->link);
+    batch_unref(NULL, b);
+}
+
+static void on_filter(struct oc_letter *letter) {
+    struct filter_letter *l = OC_CONTAINER(letter, struct filter_letter, letter);
+    struct oc_kv_event_publisher *p = l->publisher;
+
+    oc_list_each_safe (it, tmp, &p->kept) {
+        struct batch *b = OC_CONTAINER(it, struct batch, link);
+
+        if (oc_kv_event_filter_matches(&l->filter, &b->payload)) {
+            filter_batch(b, &l->filter);
+        }
+    }
+    p->filtered_version = l->version;
+    p->is_filtering = false;
+    oc_kv_epochs_done(&l->filter.epochs);
+    free(l);
+}
+
+void oc_kv_publisher_filter(struct oc_kv_event_publisher *p, const struct oc_kv_epochs *epochs,
+                            uint32_t expired_s, uint64_t version) {
+    struct filter_letter *l = p->is_filtering ? NULL : malloc(sizeof *l);
+
+    if (l == NULL) {
+        return;
+    }
+    *l = (struct filter_letter){.letter = {.fn = on_filter},
+                                .publisher = p,
+                                .filter = {.expired_s = expired_s},
+                                .version = version};
+    if (epochs != NULL) {
+        (void)oc_kv_epochs_merge(&l->filter.epochs, epochs); /* without memory it covers more */
+    }
+    p->is_filtering = true;
+    oc_loop_post(oc_workers_loop(p->thread, 0), &l->letter);
 }
 
 /* ---- start and stop ---- */

@@ -5,6 +5,7 @@
 #include <stdatomic.h>
 
 #include "base/list.h"
+#include "core/kv/events/batch.h"
 #include "kv/events/gate.h"
 #include "kv/events/zmq.h"
 #include "server/workers.h"
@@ -27,6 +28,8 @@ struct oc_kv_event_publisher {
     _Atomic size_t posted_bytes; /* on their way to the thread */
     _Atomic size_t held_bytes;   /* of all batches that exist, and of their queued messages */
     _Atomic int64_t subscriptions;
+    _Atomic bool is_filtering;         /* a filter is on its way, or is being applied */
+    _Atomic uint64_t filtered_version; /* that came with the last one */
     uint16_t ports[OC_KV_SOCKETS];
 
     /* The thread's. */
@@ -45,7 +48,12 @@ int oc_kv_publisher_start(struct oc_kv_event_publisher *p, const struct oc_kv_pu
                           struct oc_error *err);
 /* One thread. Copies both. False if the batch is lost, which leaves a gap in the sequence. */
 bool oc_kv_publisher_send(struct oc_kv_event_publisher *p, const char *topic,
-                          struct oc_span payload);
+                          const struct oc_kv_event_payload *payload);
+/* The same thread. Has the batches so far leave out the blocks of dropped epochs, unless `epochs`
+ * is NULL, and those last used before `expired_s`. It does nothing while `is_filtering`, or without
+ * memory, so repeat it until `filtered_version` is `version`. */
+void oc_kv_publisher_filter(struct oc_kv_event_publisher *p, const struct oc_kv_epochs *epochs,
+                            uint32_t expired_s, uint64_t version);
 /* Closes the connections of removed tokens. On the thread that started it, if any did. */
 void oc_kv_publisher_recheck(struct oc_kv_event_publisher *p);
 void oc_kv_publisher_stop(struct oc_kv_event_publisher *p);

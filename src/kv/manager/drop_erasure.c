@@ -46,6 +46,9 @@ static Orbitkv__V1__Erasure own_erasure(const struct oc_kv_dropper *d) {
     if (oc_kv_shared_on(shared_of(d)) && !oc_kv_shared_is_purged(shared_of(d))) {
         return ERASURE(SHARED);
     }
+    if (!oc_kv_events_are_erased(d->engines->events)) {
+        return ERASURE(EVENTS);
+    }
     return ERASURE(DONE);
 }
 

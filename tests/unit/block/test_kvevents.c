@@ -64,30 +64,67 @@ static void test_the_oldest_descriptions_go_first(void **state) {
 static void test_the_largest_events_fit_a_batch(void **state) {
     static struct oc_kv_event_batch b = {.medium = "0123456789012345678901234567890"};
     static uint32_t tokens[OC_KV_BLOCK_TOKENS_MAX];
+    const struct oc_kv_event_origin origin = {0};
     uint64_t hash = 0;
     bool due = false;
 
     (void)state;
     memset(tokens, 0xff, sizeof tokens);
     while (b.len < OC_KV_EVENTS_DUE_BYTES - 300) {
-        assert_false(oc_kv_event_batch_add(&b, OC_KV_EVENT_STORED, 0,
+        assert_false(oc_kv_event_batch_add(&b, OC_KV_EVENT_STORED, 0, &origin,
                                            &(struct oc_kv_description){false, 0, tokens, 1}));
     }
     for (; !due; hash++) {
         const struct oc_kv_description what = {
             true, hash, tokens, hash < OC_KV_EVENT_BLOCKS ? 32 : OC_KV_BLOCK_TOKENS_MAX};
 
-        due = oc_kv_event_batch_add(&b, OC_KV_EVENT_STORED, hash + 1, &what);
+        due = oc_kv_event_batch_add(&b, OC_KV_EVENT_STORED, hash + 1, &origin, &what);
     }
     assert_int_equal(hash, OC_KV_EVENT_BLOCKS + 1);
-    struct oc_span payload = oc_kv_event_batch_take(&b, 0);
+    struct oc_kv_event_payload payload = oc_kv_event_batch_take(&b, 0);
     assert_true(payload.len > OC_KV_EVENTS_DUE_BYTES + 2 * 5 * OC_KV_BLOCK_TOKENS_MAX);
     assert_int_equal(oc_kv_event_batch_take(&b, 0).len, 0);
+}
+
+/* The smallest events, from three namespaces in turn, with a removal after every tenth. */
+static struct oc_kv_event_payload fill(struct oc_kv_event_batch *b, uint32_t count,
+                                       bool only_kept) {
+    *b = (struct oc_kv_event_batch){.medium = "", .arrays = true};
+    for (uint32_t i = 0; i < count; i++) {
+        const struct oc_kv_event_origin origin = {.name = {{(uint8_t)(i % 3)}}, .used_s = 100 + i};
+
+        if (!only_kept || (i % 3 != 1 && i >= 50)) {
+            assert_false(oc_kv_event_batch_add(b, OC_KV_EVENT_STORED, i, &origin, NULL));
+        }
+        if (i % 10 == 0 && i >= 50) {
+            assert_false(oc_kv_event_batch_add(b, OC_KV_EVENT_REMOVED, i, NULL, NULL));
+        }
+    }
+    return oc_kv_event_batch_take(b, 0);
+}
+
+static void test_a_filter_leaves_the_batch_that_never_had_those_blocks(void **state) {
+    static struct oc_kv_event_batch all, kept;
+    struct oc_kv_event_filter filter = {0};
+    struct oc_kv_event_payload got = fill(&all, 350, false), wanted = fill(&kept, 350, true);
+
+    (void)state;
+    assert_false(oc_kv_event_filter_matches(&filter, &got));
+    assert_true(oc_kv_epochs_raise(&filter.epochs, &(struct oc_kv_digest){{1}}, 7));
+    for (filter.expired_s = 0; filter.expired_s <= 150; filter.expired_s += 150) {
+        assert_true(oc_kv_event_filter_matches(&filter, &got));
+        oc_kv_event_filter_apply(&filter, &got);
+        assert_false(oc_kv_event_filter_matches(&filter, &got));
+    }
+    assert_int_equal(got.len, wanted.len);
+    assert_memory_equal(got.bytes, wanted.bytes, wanted.len);
+    oc_kv_epochs_done(&filter.epochs);
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_holders),
+        cmocka_unit_test(test_a_filter_leaves_the_batch_that_never_had_those_blocks),
         cmocka_unit_test(test_the_oldest_descriptions_go_first),
         cmocka_unit_test(test_the_largest_events_fit_a_batch),
     };
