@@ -183,6 +183,13 @@ def _check_staging(staging: dict[str, Any]) -> str:
     )
 
 
+def _check_drops(drops: dict[str, int]) -> str:
+    return (
+        f"the list of drops has {drops['entries']} of {drops['limit']} entries; once it is full, "
+        "drops and new namespaces can fail. `orbitkv drop all` empties it, and the cache"
+    )
+
+
 def _check_catalog(manager: Manager, cluster: dict[str, Any]) -> None:
     if problem := stray_problem(cluster):
         raise Failure(problem)
@@ -236,6 +243,9 @@ def _checks(manager: Manager, socket_path: str | None) -> Iterator[tuple[str, Ch
             yield name, functools.partial(_check_devices, status[key])
     if status.get("staging"):
         yield "staging", lambda: _check_staging(status["staging"])
+    # From half of the limit on, each tenant has only its own share.
+    if (drops := status.get("drops")) and drops["entries"] >= 0.4 * drops["limit"]:
+        yield "drops", lambda: _check_drops(drops)
     yield "socket", lambda: _check_socket(manager, status, socket_path)
     yield "engines", lambda: _check_engines(manager)
     yield "DRAM", lambda: _check_dram(blocks())

@@ -319,11 +319,15 @@ static void on_timer(struct oc_timer *timer) {
     }
 }
 
+size_t oc_kv_dropper_limit(const struct oc_kv_dropper *d) {
+    return oc_kv_drop_record_is_limited(&d->record) ? OC_KV_OLDER_NAMES_MAX
+                                                    : OC_KV_DROPPED_NAMES_MAX;
+}
+
 static int admit(struct oc_kv_dropper *d, const struct oc_kv_digest *name, uint8_t tenant,
                  struct oc_error *err) {
     const struct oc_kv_epochs *epochs = oc_kv_store_epochs(store_of(d));
-    size_t limit =
-        oc_kv_drop_record_is_limited(&d->record) ? OC_KV_OLDER_NAMES_MAX : OC_KV_DROPPED_NAMES_MAX;
+    size_t limit = oc_kv_dropper_limit(d);
 
     if (tenant == 0 ? !oc_kv_epochs_have_room(epochs, name)
                     : !oc_kv_epochs_admit(epochs, name, tag_of(d, tenant),

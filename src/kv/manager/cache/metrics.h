@@ -75,6 +75,10 @@ enum oc_kv_tier_label {
       "Allocated bytes that belong to no sealed block.")                                           \
     X(COUNTER, EXPIRED, "orbitkv_cache_expired_blocks_total",                                      \
       "Blocks that have left the pool and the SSD tier at --max-age.")                             \
+    X(GAUGE, DROP_LIST, "orbitkv_drop_list_entries",                                               \
+      "Entries in the list of dropped models and namespaces. `orbitkv drop all` empties it.")      \
+    X(GAUGE, DROP_LIST_LIMIT, "orbitkv_drop_list_limit_entries",                                   \
+      "Entries at which that list is full, so that drops and new namespaces can fail.")            \
     X(COUNTER, INFLIGHT_EXPIRED, "orbitkv_inflight_gc_cleaned_total",                              \
       "Blocks dropped because some of their slots never arrived.")                                 \
     X(GAUGE, QUERY_BYTES, "orbitkv_query_reserved_bytes",                                          \

@@ -318,6 +318,11 @@ static json_t *notes_of(const struct oc_kv_manager *m) {
     return notes;
 }
 
+static json_t *drops_of(const struct oc_kv_manager *m) {
+    return json_pack("{s:I,s:I}", "entries", (json_int_t)oc_kv_store_epochs(m->cache.store)->count,
+                     "limit", (json_int_t)oc_kv_dropper_limit(&m->dropper));
+}
+
 char *oc_kv_manager_describe(void *manager, uint8_t tenant) {
     const struct oc_kv_manager *m = manager;
     const struct oc_kv_members *members = m->transfer.members;
@@ -349,12 +354,13 @@ json_t *oc_kv_manager_status(const struct oc_kv_manager *m) {
                         "placement", oc_kv_placement_page(m), "pooling", oc_kv_pooling_page(m));
 
     /* A socket path that is not UTF-8 becomes null. */
-    return json_pack("{s:s,s:s?,s:o?,s:b,s:o?,s:o,s:o?,s:o?,s:o?,s:o?,s:o?,s:o,s:o,s:o}", "version",
-                     oc_build_version, "problem", oc_kv_manager_problem(m), "socket",
+    return json_pack("{s:s,s:s?,s:o?,s:b,s:o?,s:o,s:o?,s:o?,s:o?,s:o?,s:o?,s:o,s:o,s:o,s:o}",
+                     "version", oc_build_version, "problem", oc_kv_manager_problem(m), "socket",
                      json_string(m->engines.address.sun_path), "ssd",
                      m->cache.ssd.index.policy != OC_KV_WRITE_NONE, "cluster", cluster, "security",
                      security_of(m), "events", events_of(&m->events), "gpus",
                      gpus_of(&m->cache.gpus), "rdma", rdma_of(&m->transports), "staging",
                      staging_of(&m->engines), "shared", shared_of(&m->cache.shared), "copies",
-                     copies_of(m), "ssd_problems", ssd_problems(m), "notes", notes_of(m));
+                     copies_of(m), "ssd_problems", ssd_problems(m), "notes", notes_of(m), "drops",
+                     drops_of(m));
 }
