@@ -456,6 +456,26 @@ void oc_kv_dropper_init(struct oc_kv_dropper *d, struct oc_kv_engines *engines,
     oc_kv_dropper_wake_in(d, 0);
 }
 
+void oc_kv_dropper_leave(struct oc_kv_dropper *d) {
+    d->has_left = true;
+    d->partial_epoch = UINT64_MAX;
+    if (d->record.state == OC_KV_DROPS_PARTIAL && oc_kv_members_admits(d->members)) {
+        d->partial_epoch = oc_kv_members_self(d->members)->epoch;
+    }
+}
+
+/* A record that was partial at the goodbye too has every drop since, if etcd has kept its data. Our
+ * epoch shows that, because it would have started again. */
+static bool has_caught_up(const struct oc_kv_dropper *d) {
+    if (!oc_kv_members_is_awaited(d->members)) {
+        return false;
+    }
+    if (d->record.state == OC_KV_DROPS_PARTIAL) {
+        return oc_kv_members_self(d->members)->epoch > d->partial_epoch;
+    }
+    return d->record.state == OC_KV_DROPS_COMPLETE;
+}
+
 void oc_kv_dropper_members_changed(struct oc_kv_dropper *d) {
     const struct oc_kv_drop_keys *keys;
 
@@ -467,7 +487,7 @@ void oc_kv_dropper_members_changed(struct oc_kv_dropper *d) {
     if (outgrows_older_members(d)) {
         epochs_changed(d);
     }
-    if (d->record.state == OC_KV_DROPS_COMPLETE && oc_kv_members_is_awaited(d->members)) {
+    if (d->has_left && has_caught_up(d)) {
         d->has_left = false;
     }
     release_withheld(d);

@@ -32,8 +32,9 @@ struct oc_kv_dropper {
     uint64_t labels_version; /* of the store's, which have followed their models' drops */
     struct oc_list inquiries;
     uint64_t started_ns;
-    /* The owner sets it before a goodbye. It ends when the drops have been read again. */
-    bool has_left;
+    bool has_left; /* etcd with a goodbye, and has not read the drops again */
+    /* The epoch of that registration if the record was partial then, otherwise UINT64_MAX. */
+    uint64_t partial_epoch;
     bool stopped;
 };
 
@@ -44,6 +45,8 @@ void oc_kv_dropper_init(struct oc_kv_dropper *d, struct oc_kv_engines *engines,
                         struct oc_kv_drop_file *file);
 /* Applies etcd's record, so it precedes whatever serves peers. */
 void oc_kv_dropper_members_changed(struct oc_kv_dropper *d);
+/* Call it before a goodbye after which the manager may return. */
+void oc_kv_dropper_leave(struct oc_kv_dropper *d);
 /* Ends the waiting drops with an error. It goes on learning of the others' drops. */
 void oc_kv_dropper_stop(struct oc_kv_dropper *d);
 void oc_kv_dropper_done(struct oc_kv_dropper *d); /* also if it is zeroed */

@@ -88,7 +88,8 @@ static void check_flush(struct oc_kv_standby *s, uint64_t now_ns) {
         oc_log(OC_LOG_INFO, "leaving etcd until an engine connects, or for 10 s");
         s->state = OC_KV_STANDBY_LEAVING;
         s->deadline_ns = now_ns + LEAVE_NS;
-        s->has_left = m->dropper.has_left = true;
+        s->has_left = true;
+        oc_kv_dropper_leave(&m->dropper);
         oc_kv_engines_set_access(&m->engines, OC_KV_ENGINES_WAIT);
         oc_kv_members_leave(members);
     } else if (now_ns >= s->workers_end_ns) {
