@@ -7,6 +7,11 @@ from typing import TypedDict, cast
 from ._manager import Manager, percent, print_table, printable
 
 _NAMES_SHOWN = 5
+_KINDS = {
+    "restores": "These figures count restores and leases.",
+    "lookups": "These figures count plain lookups.",
+    "mixed": "These figures count plain lookups on some managers, and restores on the others.",
+}
 
 
 class Missing(TypedDict):
@@ -18,6 +23,7 @@ class Missing(TypedDict):
 class Ceiling(TypedDict):
     """The fields of GET /ceiling that are printed."""
 
+    kind: str  # A manager of 0.9.0 leaves it out.
     window_seconds: int
     blocks: int
     hit_blocks: int
@@ -50,6 +56,8 @@ def show(ceiling: Ceiling) -> None:
         shares = [percent(part, blocks) for part in parts.values()]
         print_table([[f"BLOCKS IN {minutes} MIN", *parts], [blocks, *shares]])
         print(printable(ceiling["conclusion"]))
+        if sentence := _KINDS.get(ceiling.get("kind", "")):
+            print(sentence)
     else:
         print(f"No blocks were queried in the last {minutes} minutes.")
     for note in ceiling["notes"]:

@@ -118,6 +118,7 @@ def _figures(manager: Manager, status: dict[str, Any]) -> dict[str, Any]:
         "engines": _count_engines(row["id"] for row in instances),
         "blocks_by_tier": metrics.by_label("demand_hit_blocks_total") | {"miss": missed},
         "queried_blocks": sum(demand.values()),
+        "lookup_blocks": metrics.by_label("lookup_blocks_total"),
         "misses_by_reason": {reason: count for reason, count in misses.items() if count},
         "missed_blocks": metrics.by_label("demand_missed_blocks_total"),
         "predicted_hit_ratio": metrics.ratios("predicted_hit_ratio") if predicts else {},
@@ -256,6 +257,16 @@ def _print_namespaces(namespaces: list[dict[str, Any]]) -> None:
     print_table(rows)
 
 
+def _print_lookups(members: list[dict[str, Any]]) -> None:
+    rows: list[list[Any]] = []
+    for member in members:
+        if blocks := sum(member.get("lookup_blocks", {}).values()):
+            rows.append([member["node_id"], blocks, percent(member["lookup_blocks"]["hit"], blocks)])
+    if rows:
+        print("The queried blocks are those of restores and leases. Plain lookups count apart:\n")
+        print_table([["NODE", "BLOCKS LOOKED UP", "FOUND"], *rows])
+
+
 def _print(result: dict[str, Any]) -> None:
     members, absent = result["members"], result["absent_catalog_nodes"]
     title = f"cluster {result['cluster']}" if result["cluster"] else "standalone manager"
@@ -267,6 +278,7 @@ def _print(result: dict[str, Any]) -> None:
     tiers["miss"] = "MISSES"
     titles = ["NODE", "ADDRESS", "STATE", "ENGINES", "POOL", "SSD", "QUERIED BLOCKS"]
     print_table([[*titles, *tiers.values()], *(_member_row(m, list(tiers)) for m in members)])
+    _print_lookups(members)
     _peer_reads.print_slow_peers(result["peer_reads"])
     _ceiling.show(result["ceiling"])
     _print_pools(members)

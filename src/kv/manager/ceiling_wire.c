@@ -32,6 +32,7 @@ Orbitkv__V1__DemandReport oc_kv_write_report(const struct oc_kv_demand_report *r
     message.skipped = report->counts.skipped;
     message.wanted_tokens = report->counts.wanted_tokens;
     message.usable_tokens = report->counts.usable_tokens;
+    message.counts_lookups = report->counts_lookups;
     message.uptime_s = report->uptime_s;
     message.history_threshold = report->history_threshold;
     message.threshold = report->misses.threshold;
@@ -65,6 +66,7 @@ bool oc_kv_read_report(const Orbitkv__V1__DemandReport *message, uint64_t asked_
                                                .skipped = message->skipped,
                                                .wanted_tokens = message->wanted_tokens,
                                                .usable_tokens = message->usable_tokens};
+    ret->counts_lookups = message->counts_lookups;
     ret->uptime_s = message->uptime_s;
     ret->history_threshold = message->history_threshold;
     oc_kv_miss_sample_init(&ret->misses, message->threshold);

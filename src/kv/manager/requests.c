@@ -347,8 +347,7 @@ static void lookup(struct oc_kv_session *s, const struct oc_kv_request *rq,
                    const struct oc_kv_handle *handle) {
     struct oc_kv_waiter *w = occupy_for_load(s, &rq->header, OC_KV_LOAD_LOOKUP, NULL);
 
-    /* No lease has followed its earlier lookups, so none will count these hits. */
-    w->is_whole_request = s->uses_chains && !s->does_more_than_look_up && s->identity == NULL;
+    w->is_plain = s->identity == NULL; /* an adapter's lookups are part of its leases */
     w->demands = demand_of_prefix(s, rq->keys);
     note_use(s->engines->cache, handle->ns, rq->keys, rq->parents);
     oc_kv_load_prefix(&s->engines->cache->requests, handle->ns, rq->keys, NULL, w);
@@ -694,9 +693,6 @@ int oc_kv_session_execute(struct oc_kv_session *s, const struct oc_kv_request *r
     }
     if (s->slots[h->cell].session != NULL) {
         return oc_error_set(err, OC_E_INVALID, "a request uses a result cell that is still in use");
-    }
-    if (h->op != OC_KV_OP_LOOKUP) {
-        s->does_more_than_look_up = true;
     }
     if (op->finds_blocks && s->engines->access != OC_KV_ENGINES_SERVED) {
         refuse(s, h, &behind);

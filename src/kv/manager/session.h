@@ -54,8 +54,7 @@ struct oc_kv_session {
     struct oc_fd_watch *socket_watch, *doorbell_watch, *process_watch;
     bool readable; /* the socket may have messages */
     bool closing;
-    uint8_t asker; /* see struct oc_kv_query_outcome */
-    bool does_more_than_look_up;
+    uint8_t asker;     /* see struct oc_kv_query_outcome */
     bool uses_chains;  /* it has asked for a prefix */
     uint32_t controls; /* messages read */
     uint32_t drops;    /* of any namespace, since it connected */

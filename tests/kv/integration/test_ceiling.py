@@ -20,6 +20,7 @@ from orbitkv import Keys
 BLOCK, LENGTH = 16384, 16
 PROMPT = BLOCK * LENGTH
 DEMAND, AGES = "orbitkv_demand_blocks_total", "orbitkv_eviction_age_seconds"
+LOOKUPS = "orbitkv_lookup_blocks_total"
 
 
 def blocks_of(manager):
@@ -39,8 +40,8 @@ def ceiling_of(manager, path="/ceiling"):
     return json.loads(text)
 
 
-def outcomes(manager):
-    return [manager.metric(DEMAND, outcome=o) for o in ("hit", "evicted", "new", "failed")]
+def outcomes(manager, name=DEMAND):
+    return [manager.metric(name, outcome=o) for o in ("hit", "evicted", "new", "failed")]
 
 
 def loop_twice(manager, prompts=64):
@@ -66,13 +67,14 @@ def test_blocks_that_found_no_room_count_as_evicted(kv):
     blocks = blocks_of(manager := kv.manager(f"--pool-size={8 * PROMPT}"))
     keys, data = hashes(10 * LENGTH), bytearray(10 * PROMPT)
     assert blocks.save(keys, data) == blocks.lookup(keys) == 8 * LENGTH
-    assert outcomes(manager) == [0, 2 * LENGTH, 0, 0]
+    assert outcomes(manager, LOOKUPS) == [8 * LENGTH, 2 * LENGTH, 0, 0]
 
 
 @pytest.mark.parametrize("asks", ["lookup", "find", "find chunks", "query"])
 def test_a_polled_query_counts_once(manager, asks):
     cache = manager.connect()
-    blocks, keys = cache.namespace("model", BLOCK), hashes(LENGTH)
+    identity = json.dumps({"engine": "an adapter"}) if asks == "lookup" else "model"
+    blocks, keys = cache.namespace(identity, BLOCK), hashes(LENGTH)
     blocks.save(keys[:10], bytes(10 * BLOCK))
     for _ in range(5):
         if asks == "lookup":
@@ -95,13 +97,38 @@ def test_a_reader_that_repeats_prompts_counts_its_misses_as_often_as_its_hits(ma
     assert outcomes(manager) == [5 * LENGTH, 0, 5 * LENGTH, 0]
 
 
-def test_a_program_that_only_looks_up_has_its_hits_counted(manager):
-    blocks_of(manager).save(hashes(LENGTH), bytes(LENGTH * BLOCK))
-    reader = blocks_of(manager)
+@pytest.mark.parametrize(
+    "client", ["only", "repeats", "batches", "two connections", "saves first", "reconnects"]
+)
+def test_a_program_that_looks_up_gets_its_true_hit_rate(manager, client):
+    saved, data = hashes(LENGTH), bytearray(PROMPT)
+    blocks_of(manager).save(saved, data)
+    reader, other = blocks_of(manager), blocks_of(manager)
+    if client == "saves first":
+        reader.save(saved, data)
     for i in range(5):
-        assert reader.lookup(hashes(LENGTH, f"unsaved {i}")) == 0
-        assert reader.lookup(hashes(LENGTH)) == LENGTH
-    assert outcomes(manager) == [5 * LENGTH, 0, 5 * LENGTH, 0]
+        reader = blocks_of(manager) if client == "reconnects" else reader
+        assert reader.lookup(hashes(LENGTH, "unsaved" if client == "repeats" else f"new {i}")) == 0
+        assert reader.lookup(saved) == LENGTH
+        if client in ("repeats", "two connections"):
+            assert (reader if client == "repeats" else other).restore(saved, data) == LENGTH
+    for _ in range(5 if client == "batches" else 0):
+        assert reader.restore(saved, data) == LENGTH
+    restored = 5 * LENGTH if client in ("repeats", "two connections", "batches") else 0
+    assert outcomes(manager, LOOKUPS) == [5 * LENGTH, 0, 5 * LENGTH, 0]
+    assert outcomes(manager) == [restored, 0, 0, 0]
+    ceiling = ceiling_of(manager)
+    assert (ceiling["kind"], ceiling["hit_ratio"]) == ("lookups", 0.5)
+
+
+def test_a_programs_lookups_do_not_hide_an_engines_figures(manager):
+    cache = manager.connect()
+    blocks = cache.namespace("model", BLOCK)
+    for _ in range(2):
+        cache.count_prompt(16 * LENGTH, 16 * serve(blocks, "prompt"))
+    assert blocks.lookup(hashes(10 * LENGTH, "probe")) == 0
+    ceiling = ceiling_of(manager)
+    assert (ceiling["kind"], ceiling["hit_ratio"]) == ("restores", 0.5)
 
 
 def test_prefetches_and_an_engines_own_checks_are_no_demand(manager):

@@ -1,6 +1,7 @@
 """The figures of `orbitkv status` and /ui are true, or say what they lack."""
 
 import json
+import re
 import runpy
 import signal
 
@@ -17,18 +18,18 @@ def page_of(manager, path="/ui"):
     return page(f"http://{manager.host}:{manager.http_port}{path}", 390)
 
 
-def test_the_hit_rate_counts_what_a_lookup_missed_once(manager):
+def test_status_counts_lookups_and_restores_apart(manager):
     blocks = manager.connect().namespace("model", KIB)
     for seed in range(10):
         keys = hashes(16, seed)
         assert blocks.save(keys[:4], bytes(4 * KIB)) == blocks.lookup(keys) == 4
         assert blocks.restore(keys[:4], bytearray(4 * KIB)) == 4
     (member,) = json.loads(run(manager, "status", "--json").stdout)["members"]
-    assert member["queried_blocks"] == 160 and member["missed_blocks"]["not_cached"] == 120
-    assert {tier: n for tier, n in member["blocks_by_tier"].items() if n} == {
-        "ram": 40,
-        "miss": 120,
-    }
+    assert member["lookup_blocks"] == {"hit": 40, "evicted": 0, "new": 120, "failed": 0}
+    assert {tier: n for tier, n in member["blocks_by_tier"].items() if n} == {"ram": 40}
+    text = run(manager, "status").stdout
+    assert re.search(r"BLOCKS LOOKED UP +FOUND\n\S+ +160 +25\.0 %", text), text
+    assert re.search(r"\n160 +25\.0 % .*\n.*\nThese figures count plain lookups", text), text
 
 
 def test_reads_of_metadata_are_not_in_the_hit_rate(manager):

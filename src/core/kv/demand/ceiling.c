@@ -22,6 +22,11 @@ void oc_kv_census_add(struct oc_kv_census *c, const struct oc_kv_demand_report *
     if (report->uptime_s / 60 < OC_KV_WINDOW_MINUTES) {
         c->recent++;
     }
+    if (report->counts.queries > 0 && report->counts_lookups) {
+        c->of_lookups++;
+    } else if (report->counts.queries > 0) {
+        c->of_restores++;
+    }
     oc_kv_demand_add(&sum->counts, &report->counts);
     sum->uptime_s = oc_min(sum->uptime_s, report->uptime_s);
     sum->history_threshold = oc_min(sum->history_threshold, report->history_threshold);
@@ -118,6 +123,8 @@ struct oc_kv_ceiling oc_kv_census_result(const struct oc_kv_census *c) {
     double sampled = (double)counts->absent * (double)c->sum.history_threshold / 0x1p64;
 
     result.fresh = counts->absent - result.evicted;
+    result.has_lookups = c->of_lookups > 0;
+    result.has_restores = c->of_restores > 0;
     result.verdict = verdict_of(&result);
     result.is_rough =
         c->sum.history_threshold < UINT64_MAX && counts->absent > 0 && sampled < SAMPLES_MIN;

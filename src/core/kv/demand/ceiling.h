@@ -18,7 +18,8 @@
 struct oc_kv_census {
     struct oc_kv_demand_report sum; /* with the least uptime and thresholds */
     size_t reports;
-    size_t recent; /* reports of managers that started within the window */
+    size_t recent;                  /* reports of managers that started within the window */
+    size_t of_lookups, of_restores; /* reports with queries, by what they count */
     uint8_t answers[OC_KV_MISS_SAMPLES];
 };
 
@@ -41,7 +42,8 @@ struct oc_kv_ceiling {
     uint64_t hits, evicted, fresh, failed, skipped;
     uint64_t wanted_tokens, usable_tokens;
     enum oc_kv_verdict verdict;
-    bool is_rough; /* it rests on few samples */
+    bool has_lookups, has_restores; /* what the members have counted */
+    bool is_rough;                  /* it rests on few samples */
 };
 
 void oc_kv_census_init(struct oc_kv_census *c);

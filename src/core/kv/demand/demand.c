@@ -40,9 +40,11 @@ bool oc_kv_demand_init(struct oc_kv_demand *d, size_t history_sets, bool has_pee
                        uint64_t now_ms) {
     *d = (struct oc_kv_demand){.minutes = calloc(MINUTES, sizeof *d->minutes),
                                .open = calloc(1, sizeof *d->open),
+                               .plain = {.minutes = calloc(MINUTES, sizeof *d->minutes)},
                                .has_peers = has_peers,
                                .started_ms = now_ms};
-    if (d->minutes == NULL || d->open == NULL || !oc_kv_history_init(&d->history, history_sets)) {
+    if (d->minutes == NULL || d->plain.minutes == NULL || d->open == NULL ||
+        !oc_kv_history_init(&d->history, history_sets)) {
         oc_kv_demand_done(d);
         return false;
     }
@@ -52,6 +54,7 @@ bool oc_kv_demand_init(struct oc_kv_demand *d, size_t history_sets, bool has_pee
 void oc_kv_demand_done(struct oc_kv_demand *d) {
     oc_kv_history_done(&d->history);
     free(d->minutes);
+    free(d->plain.minutes);
     free(d->open);
     *d = (struct oc_kv_demand){0};
 }
@@ -64,7 +67,7 @@ size_t oc_kv_demand_bytes(const struct oc_kv_demand *d) {
     if (!is_on(d)) {
         return 0;
     }
-    return d->history.set_count * sizeof *d->history.sets + MINUTES * sizeof *d->minutes +
+    return d->history.set_count * sizeof *d->history.sets + 2 * sizeof *d->minutes * MINUTES +
            sizeof *d->open;
 }
 
@@ -93,9 +96,10 @@ static void close_query(struct oc_kv_demand *d, uint64_t fingerprint) {
     }
 }
 
-static struct oc_kv_demand_minute *current_minute(struct oc_kv_demand *d, uint64_t now_ms) {
+static struct oc_kv_demand_minute *current_minute(struct oc_kv_demand_minute *minutes,
+                                                  uint64_t now_ms) {
     uint64_t number = now_ms / MINUTE_MS;
-    struct oc_kv_demand_minute *minute = &d->minutes[number % MINUTES];
+    struct oc_kv_demand_minute *minute = &minutes[number % MINUTES];
 
     if (minute->number != number) {
         minute->number = number;
@@ -131,7 +135,7 @@ static struct open_query *open_query(struct oc_kv_demand *d, uint64_t fingerprin
     uint64_t bit = UINT64_C(1) << asker % 64;
     if ((q->askers & bit) == 0) {
         *q = (struct open_query){.minute = now_ms / MINUTE_MS, .askers = q->askers | bit};
-        current_minute(d, now_ms)->counts.queries++;
+        current_minute(d->minutes, now_ms)->counts.queries++;
     }
     q->asked_ms = now_ms;
     return q;
@@ -255,6 +259,7 @@ static uint32_t examine_misses(struct oc_kv_demand *d, const struct oc_kv_query_
     const struct miss_search s = {&d->history, q->ns,
                                   stride,      oc_kv_threshold_of(stride),
                                   now_ms,      (uint32_t)(OC_KV_MISS_WEIGHT * absent / q->absent)};
+    uint64_t *carried = q->kind == OC_KV_QUERY_PLAIN ? &d->plain.carried : &d->carried;
     struct oc_kv_keys keys = q->keys;
 
     oc_kv_miss_sample_limit(sample, s.threshold);
@@ -271,13 +276,13 @@ static uint32_t examine_misses(struct oc_kv_demand *d, const struct oc_kv_query_
                 continue;
             }
         }
-        d->carried += evicted_of_prefix(&s, missed) * absent / q->absent;
+        *carried += evicted_of_prefix(&s, missed) * absent / q->absent;
         if (d->has_peers) {
             sample_prefix(&s, missed, sample);
         }
     }
-    uint64_t evicted = oc_min(d->carried, absent);
-    d->carried -= evicted;
+    uint64_t evicted = oc_min(*carried, absent);
+    *carried -= evicted;
     return (uint32_t)evicted;
 }
 
@@ -321,7 +326,7 @@ static void count_skipped(struct oc_kv_demand *d, const struct oc_kv_query_outco
         return;
     }
     if (q->kind == OC_KV_QUERY_FORECAST) {
-        struct oc_kv_demand_minute *minute = current_minute(d, now_ms);
+        struct oc_kv_demand_minute *minute = current_minute(d->minutes, now_ms);
 
         minute->skipped[slot_of(q->ns)] += oc_excess(found, open->found);
         minute->counts.skipped += oc_excess(found, open->found);
@@ -335,11 +340,30 @@ static void count_skipped(struct oc_kv_demand *d, const struct oc_kv_query_outco
     open->found = (uint32_t)oc_max(open->found, found);
 }
 
+static void count_plain(struct oc_kv_demand *d, const struct oc_kv_query_outcome *q,
+                        uint64_t now_ms) {
+    struct oc_kv_demand_minute *minute = current_minute(d->plain.minutes, now_ms);
+    struct oc_kv_demand_counts counts = {.queries = 1,
+                                         .hits = q->hits,
+                                         .absent = q->absent,
+                                         .failed = q->keys.count - q->hits - q->absent};
+
+    if (q->absent > 0) {
+        counts.evicted = examine_misses(d, q, q->absent, &minute->misses, now_ms);
+    }
+    oc_kv_demand_add(&minute->counts, &counts);
+    oc_kv_demand_add(&d->plain.totals, &counts);
+}
+
 void oc_kv_demand_count(struct oc_kv_demand *d, const struct oc_kv_query_outcome *q,
                         uint64_t now_ms) {
     OC_CHECK(q->hits + q->absent <= q->keys.count);
     if (!is_on(d) || q->keys.count == 0 ||
-        (q->kind == OC_KV_QUERY_LOOKUP && !q->is_whole_request && q->hits == q->keys.count)) {
+        (q->kind == OC_KV_QUERY_LOOKUP && q->hits == q->keys.count)) {
+        return;
+    }
+    if (q->kind == OC_KV_QUERY_PLAIN) {
+        count_plain(d, q, now_ms);
         return;
     }
     uint64_t absent = q->absent, failed = q->keys.count - q->hits - q->absent;
@@ -352,7 +376,7 @@ void oc_kv_demand_count(struct oc_kv_demand *d, const struct oc_kv_query_outcome
     struct oc_kv_demand_minute *minute = &d->minutes[open->minute % MINUTES];
     struct oc_kv_demand_counts *counts = &minute->counts;
     uint64_t evicted = oc_min(open->evicted, absent);
-    uint64_t hits = is_lease(q) || q->is_whole_request ? q->hits : oc_min(q->hits, open->hits);
+    uint64_t hits = is_lease(q) ? q->hits : oc_min(q->hits, open->hits);
 
     OC_CHECK(minute->number == open->minute);
     if (open->absent == 0 && absent > 0) {
@@ -371,21 +395,47 @@ void oc_kv_demand_count(struct oc_kv_demand *d, const struct oc_kv_query_outcome
 void oc_kv_demand_count_tokens(struct oc_kv_demand *d, uint64_t wanted, uint64_t usable,
                                uint64_t now_ms) {
     if (is_on(d)) {
-        struct oc_kv_demand_counts *counts = &current_minute(d, now_ms)->counts;
+        struct oc_kv_demand_counts *counts = &current_minute(d->minutes, now_ms)->counts;
 
         counts->wanted_tokens += wanted;
         counts->usable_tokens += oc_min(usable, wanted);
     }
 }
 
+static struct oc_kv_demand_counts in_window(const struct oc_kv_demand_minute *minutes,
+                                            uint64_t now_ms) {
+    struct oc_kv_demand_counts sum = {0};
+
+    for (size_t i = 0; i < MINUTES; i++) {
+        if (is_in_window(minutes[i].number, now_ms)) {
+            oc_kv_demand_add(&sum, &minutes[i].counts);
+        }
+    }
+    return sum;
+}
+
+/* A program that looks up first restores only what it has found, so its restores show no misses.
+ * Engines, which report their tokens, are never outvoted by a program beside them. */
+static bool lookups_show_demand(const struct oc_kv_demand *d, uint64_t now_ms) {
+    const struct oc_kv_demand_counts lookups = in_window(d->plain.minutes, now_ms);
+    const struct oc_kv_demand_counts others = in_window(d->minutes, now_ms);
+
+    if (lookups.queries == 0 || others.wanted_tokens > 0) {
+        return false;
+    }
+    return others.queries == 0 || lookups.absent > others.absent;
+}
+
 void oc_kv_demand_report(const struct oc_kv_demand *d, uint64_t threshold, uint64_t now_ms,
                          struct oc_kv_demand_report *ret) {
     ret->counts = (struct oc_kv_demand_counts){0};
+    ret->counts_lookups = is_on(d) && lookups_show_demand(d, now_ms);
     ret->uptime_s = oc_excess(now_ms, d->started_ms) / 1000;
     ret->history_threshold = oc_kv_threshold_of(oc_kv_history_stride(&d->history, now_ms));
     oc_kv_miss_sample_init(&ret->misses, oc_min(threshold, ret->history_threshold));
     for (size_t i = 0; is_on(d) && i < MINUTES; i++) {
-        const struct oc_kv_demand_minute *minute = &d->minutes[i];
+        const struct oc_kv_demand_minute *minute =
+            ret->counts_lookups ? &d->plain.minutes[i] : &d->minutes[i];
 
         if (!is_in_window(minute->number, now_ms)) {
             continue;

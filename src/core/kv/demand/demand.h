@@ -7,7 +7,10 @@
  * keeps the shares. A query that is known to be a whole request counts its hits and ends at once.
  *
  * An engine may also recompute a hit whose source is slow. What it has found counts as skipped
- * until a lease of that namespace takes as many blocks. */
+ * until a lease of that namespace takes as many blocks.
+ *
+ * A program's plain lookups are another question than its restores, so they have counts of their
+ * own, in which each counts as it was asked and answered. */
 #ifndef OC_CORE_KV_DEMAND_DEMAND_H
 #define OC_CORE_KV_DEMAND_DEMAND_H
 
@@ -47,7 +50,8 @@ static inline void oc_kv_demand_add(struct oc_kv_demand_counts *sum,
 }
 
 enum oc_kv_query_kind {
-    OC_KV_QUERY_LOOKUP,
+    OC_KV_QUERY_PLAIN,       /* a program's lookup */
+    OC_KV_QUERY_LOOKUP,      /* an engine's, which a lease may follow */
     OC_KV_QUERY_FORECAST,    /* a lookup or a declined lease, after which the engine chooses */
     OC_KV_QUERY_LEASE,       /* it may be such a choice */
     OC_KV_QUERY_FIRST_LEASE, /* it could have been declined, so it is none */
@@ -76,11 +80,17 @@ struct oc_kv_demand {
     uint64_t carried; /* estimated evicted blocks that exceeded the misses of their query */
     struct oc_kv_demand_counts
         totals; /* since the start; they never fall, and have only blocks that hit or missed */
+    struct {    /* the same for plain lookups */
+        struct oc_kv_demand_minute *minutes;
+        uint64_t carried;
+        struct oc_kv_demand_counts totals;
+    } plain;
 };
 
 /* One manager's part of the ceiling. */
 struct oc_kv_demand_report {
     struct oc_kv_demand_counts counts;
+    bool counts_lookups; /* the plain ones, and nothing else */
     uint64_t uptime_s;
     uint64_t history_threshold;
     struct oc_kv_miss_sample misses; /* of `counts.absent` */
@@ -107,7 +117,8 @@ void oc_kv_demand_end_query(struct oc_kv_demand *d, const struct oc_kv_namespace
 void oc_kv_demand_note_eviction(struct oc_kv_demand *d, const struct oc_kv_namespace *ns,
                                 struct oc_span hash, uint64_t now_ms);
 
-/* It leaves out the misses that are not below `threshold`. */
+/* Of the kind that shows what was wanted. It leaves out the misses that are not below `threshold`.
+ */
 void oc_kv_demand_report(const struct oc_kv_demand *d, uint64_t threshold, uint64_t now_ms,
                          struct oc_kv_demand_report *ret);
 

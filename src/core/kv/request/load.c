@@ -226,15 +226,18 @@ void oc_kv_load_start(struct oc_kv_requests *r, const struct oc_kv_set_part *par
 static void count_prefix(struct oc_kv_requests *r, const struct oc_kv_set_part *part,
                          const struct oc_kv_waiter *w, const struct oc_kv_tally *tally,
                          size_t hits) {
-    const struct oc_kv_query_outcome outcome = {
-        .ns = part->ns,
-        .keys = part->keys,
-        .kind = w->kind == OC_KV_LOAD_LOOKUP ? OC_KV_QUERY_LOOKUP : OC_KV_QUERY_LEASE,
-        .is_whole_request = w->is_whole_request,
-        .asker = w->asker,
-        .hits = hits,
-        .absent = (size_t)tally->misses[OC_KV_NOT_CACHED]};
+    struct oc_kv_query_outcome outcome = {.ns = part->ns,
+                                          .keys = part->keys,
+                                          .kind = w->kind == OC_KV_LOAD_LOOKUP ? OC_KV_QUERY_LOOKUP
+                                                                               : OC_KV_QUERY_LEASE,
+                                          .is_whole_request = w->is_whole_request,
+                                          .asker = w->asker,
+                                          .hits = hits,
+                                          .absent = (size_t)tally->misses[OC_KV_NOT_CACHED]};
 
+    if (w->is_plain) {
+        outcome.kind = OC_KV_QUERY_PLAIN;
+    }
     r->ops->count_load(r, tally);
     oc_kv_count_demand(r, w, &outcome, tally);
 }

@@ -50,6 +50,7 @@ struct oc_kv_waiter {
     enum oc_kv_demanded demands;
     uint8_t asker;         /* see struct oc_kv_query_outcome */
     bool is_whole_request; /* likewise */
+    bool is_plain;         /* of a lookup: see OC_KV_QUERY_PLAIN */
     bool no_wait;          /* see ORBITKV_LEASE_NO_WAIT */
     bool overlaps;         /* of a sliding lease: it may be answered before its reads end */
     bool background; /* of a prefetch: it yields to other loads, and waits for earlier ones of its

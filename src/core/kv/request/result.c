@@ -178,6 +178,9 @@ static bool is_absent(const struct load_part *p, size_t place) {
 }
 
 static enum oc_kv_query_kind query_kind(const struct oc_kv_load *l, const struct load_part *p) {
+    if (l->waiter->is_plain) {
+        return OC_KV_QUERY_PLAIN;
+    }
     if (l->kind == OC_KV_LOAD_LOOKUP) {
         return l->waiter->forecasts && p->given.chain ? OC_KV_QUERY_FORECAST : OC_KV_QUERY_LOOKUP;
     }

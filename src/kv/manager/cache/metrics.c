@@ -47,18 +47,24 @@ static void set_series(struct oc_metrics *m, unsigned id, const uint64_t *values
     }
 }
 
+static void set_outcomes(struct oc_metrics *m, unsigned id,
+                         const struct oc_kv_demand_counts *totals) {
+    const uint64_t blocks[] = {totals->hits, totals->evicted, totals->absent - totals->evicted,
+                               totals->failed};
+    static_assert(OC_ARRAY_LEN(blocks) == OC_ARRAY_LEN(demands), "one for each label");
+
+    set_series(m, id, blocks, OC_ARRAY_LEN(blocks));
+}
+
 static void collect_demand(struct oc_metrics *m, const struct oc_kv_cache *c) {
-    const struct oc_kv_demand_counts *totals = &c->demand.totals;
     const uint64_t *from = c->requests.demanded.hits;
     const uint64_t hits[] = {[OC_KV_TIER_RAM] = from[OC_KV_FROM_DRAM],
                              [OC_KV_TIER_SSD] = from[OC_KV_FROM_SSD],
                              [OC_KV_TIER_REMOTE] = from[OC_KV_FROM_PEER],
                              [OC_KV_TIER_SHARED] = from[OC_KV_FROM_SHARED]};
-    const uint64_t blocks[] = {totals->hits, totals->evicted, totals->absent - totals->evicted,
-                               totals->failed};
-    static_assert(OC_ARRAY_LEN(blocks) == OC_ARRAY_LEN(demands), "one for each label");
 
-    set_series(m, OC_KV_M_DEMAND, blocks, OC_ARRAY_LEN(blocks));
+    set_outcomes(m, OC_KV_M_DEMAND, &c->demand.totals);
+    set_outcomes(m, OC_KV_M_PLAIN_LOOKUPS, &c->demand.plain.totals);
     set_series(m, OC_KV_M_DEMAND_HITS, hits, OC_ARRAY_LEN(hits));
     set_series(m, OC_KV_M_DEMAND_MISSES, c->requests.demanded.misses, OC_KV_REASONS);
 }

@@ -41,7 +41,8 @@ enum oc_kv_tier_label {
     X(COUNTER, LOOKUP_MISSES, "orbitkv_cache_candidate_misses_total",                              \
       "Blocks that lookups did not find.")                                                         \
     X(COUNTER, DEMAND, "orbitkv_demand_blocks_total",                                              \
-      "Blocks that engines wanted, with a retried query counted once. A missing block is evicted " \
+      "Blocks that restores and leases wanted, with a retried query counted once. A missing "      \
+      "block is evicted "                                                                          \
       "if this host evicted or refused it in the last 24 hours, and otherwise new, even if a "     \
       "peer "                                                                                      \
       "evicted it. Other misses are failed. Hits that engines skip are left out.",                 \
@@ -52,6 +53,10 @@ enum oc_kv_tier_label {
     X(COUNTER, DEMAND_MISSES, "orbitkv_demand_missed_blocks_total",                                \
       "The other blocks of orbitkv_demand_blocks_total, by the reason for the miss.",              \
       .labels = {&by_reason})                                                                      \
+    X(COUNTER, PLAIN_LOOKUPS, "orbitkv_lookup_blocks_total",                                       \
+      "Blocks in the plain lookups of programs other than the engine adapters, with the outcomes " \
+      "of orbitkv_demand_blocks_total, which leaves them out. Every call counts.",                 \
+      .labels = {&by_demand})                                                                      \
     X(GAUGE, PREDICTED, "orbitkv_predicted_hit_ratio",                                             \
       "Predicted hit rate of this pool alone, without SSDs or peers, at this multiple of its "     \
       "size. 0 until there are 100 recent queries.",                                               \

@@ -115,12 +115,19 @@ static void reply_identities(struct oc_call *call, const struct oc_kv_census_out
                                "missing", missing_of(o)));
 }
 
+static const char *kind_of(const struct oc_kv_ceiling *c) {
+    if (!c->has_lookups) {
+        return "restores";
+    }
+    return c->has_restores ? "mixed" : "lookups";
+}
+
 static void reply_ceiling(struct oc_call *call, const struct oc_kv_census_outcome *o) {
     const struct oc_kv_ceiling *c = &o->ceiling;
 
     oc_kv_http_reply(
         call, 200,
-        json_pack("{s:i,s:i,s:I,s:I,s:I,s:I,s:I,s:I,s:I,s:o,s:o,s:s,s:o,s:i,s:b,s:i,s:o,s:o}",
+        json_pack("{s:i,s:i,s:I,s:I,s:I,s:I,s:I,s:I,s:I,s:o,s:o,s:s,s:o,s:i,s:b,s:i,s:o,s:o,s:s}",
                   "window_seconds", (int)(60 * OC_KV_WINDOW_MINUTES), "history_seconds",
                   (int)oc_min(o->uptime_s, OC_KV_HISTORY_S), "queries", (json_int_t)c->queries,
                   "blocks", (json_int_t)c->blocks, "hit_blocks", (json_int_t)c->hits,
@@ -130,7 +137,7 @@ static void reply_ceiling(struct oc_call *call, const struct oc_kv_census_outcom
                   ratio_of(c->hits + c->evicted, c->blocks), "verdict", verdict_names[c->verdict],
                   "conclusion", conclusion_of(c), "members", (int)o->members, "partial",
                   o->missing > 0, "missing_members", (int)o->missing, "missing", missing_of(o),
-                  "notes", notes_of(o)));
+                  "notes", notes_of(o), "kind", kind_of(c)));
 }
 
 /* ---- the call ---- */

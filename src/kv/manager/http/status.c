@@ -318,6 +318,22 @@ static json_t *notes_of(const struct oc_kv_manager *m) {
     return notes;
 }
 
+/* The managers that have left etcd without a goodbye in the last ten minutes. */
+static json_t *departed_of(const struct oc_kv_manager *m) {
+    const struct oc_kv_departed *departed = oc_kv_members_departed(m->transfer.members);
+    uint64_t now_ns = oc_mono_ns();
+    json_t *names = json_array();
+
+    for (size_t i = 0; i < departed->count; i++) {
+        const struct oc_kv_departed_member *e = &departed->items[i];
+
+        if (e->key_revision == 0 && now_ns < e->silence_ends_ns) {
+            (void)json_array_append_new(names, json_string(e->member.node_id)); /* or without it */
+        }
+    }
+    return names;
+}
+
 static json_t *drops_of(const struct oc_kv_manager *m) {
     return json_pack("{s:I,s:I}", "entries", (json_int_t)oc_kv_store_epochs(m->cache.store)->count,
                      "limit", (json_int_t)oc_kv_dropper_limit(&m->dropper));
@@ -348,10 +364,11 @@ json_t *oc_kv_manager_status(const struct oc_kv_manager *m) {
     json_t *cluster =
         m->transfer.members == NULL
             ? NULL
-            : json_pack("{s:s,s:s,s:o,s:o,s:o,s:o}", "name", cfg->cluster_name, "node_id",
+            : json_pack("{s:s,s:s,s:o,s:o,s:o,s:o,s:o}", "name", cfg->cluster_name, "node_id",
                         cfg->node_id, "members", member_list(m), "shards",
                         shard_list(&oc_kv_members_placement(m->transfer.members)->current),
-                        "placement", oc_kv_placement_page(m), "pooling", oc_kv_pooling_page(m));
+                        "placement", oc_kv_placement_page(m), "pooling", oc_kv_pooling_page(m),
+                        "departed", departed_of(m));
 
     /* A socket path that is not UTF-8 becomes null. */
     return json_pack("{s:s,s:s?,s:o?,s:b,s:o?,s:o,s:o?,s:o?,s:o?,s:o?,s:o?,s:o,s:o,s:o,s:o}",

@@ -1,7 +1,8 @@
 // Polls status, instances, namespaces, metrics and the ceiling. Whatever comes from the manager is set as text, never as markup.
 (() => {
   const PERIOD_MS = 2000, CEILING_MS = 10000, TIMEOUT_MS = 10000, STATUS_MS = 3000, SAMPLES = 300, NAMESPACES = 20, DIFFERENCES = 8;
-  const DEMAND = "orbitkv_demand_blocks_total", HITS = "orbitkv_demand_hit_blocks_total";
+  const DEMAND = "orbitkv_demand_blocks_total", HITS = "orbitkv_demand_hit_blocks_total", LOOKUPS = "orbitkv_lookup_blocks_total";
+  const KINDS = { restores: "The figures count restores and leases.", lookups: "The figures count plain lookups.", mixed: "The figures count plain lookups on some managers, and restores on the others." };
   const TIER_NAMES = { ram: "DRAM", ssd: "SSD", remote: "peers", shared: "the shared tier" };
   const DRAIN_STATES = { timed_out: "ran out of time", no_peer: "no peer takes blocks" };
   const MISS_REASONS = { not_cached: "No tier had the block, or an earlier one of its prefix.", budget: "The query budget had no room.",
@@ -49,11 +50,12 @@
     const value = (name) => total(metrics, "orbitkv_" + name), asked = total(metrics, DEMAND);
     const share = (blocks) => (asked > 0 ? percent(blocks / asked) : "–");
     const hits = metrics(HITS).filter(([tier]) => shared || tier !== "shared");
-    const wanted = value("prompt_wanted_tokens_total");
+    const wanted = value("prompt_wanted_tokens_total"), lookedUp = total(metrics, LOOKUPS);
     facts($("figures"), [["Token hit rate", wanted > 0 ? percent(value("prompt_usable_tokens_total") / wanted) : "–"],
-      ["Block hit rate", share(sum(hits.map(([, blocks]) => blocks)))], ...hits.map(([tier, blocks]) => ["From " + (TIER_NAMES[tier] || tier), share(blocks)])]);
+      ["Block hit rate", share(sum(hits.map(([, blocks]) => blocks)))], ...hits.map(([tier, blocks]) => ["From " + (TIER_NAMES[tier] || tier), share(blocks)]),
+      ...(lookedUp > 0 ? [["Lookup hit rate", percent(new Map(metrics(LOOKUPS)).get("hit") / lookedUp)]] : [])]);
     const tokens = wanted > 0 ? `Engines looked up ${count(wanted)} prompt tokens that they lacked.` : "No engine has reported its prompt tokens.";
-    $("figures-note").textContent = `${tokens} The sources are shares of ${count(asked)} queried blocks.`;
+    $("figures-note").textContent = `${tokens} The sources are shares of ${count(asked)} queried blocks. Those are of restores and leases${lookedUp > 0 ? `; plain lookups asked for ${count(lookedUp)} blocks` : ""}.`;
     const ssdBytes = value("ssd_capacity_bytes"), idleSeconds = new Map(metrics("orbitkv_eviction_age_seconds_sum"));
     const ages = metrics("orbitkv_eviction_age_seconds_count").filter(([, blocks]) => blocks > 0)
       .map(([tier, blocks]) => [`Mean eviction age, ${TIER_NAMES[tier]}`, ago(Math.round(idleSeconds.get(tier) / blocks))]);
@@ -124,7 +126,7 @@
   function drawMembers(cluster) {
     const members = new Map(cluster.members.map((m) => [m.node_id, m]));
     const shards = new Map(cluster.placement.current.nodes.filter((n) => n.shards.length).map((n) => [n.node_id, n.shards.length]));
-    const ids = [...new Set([...members.keys(), ...shards.keys()])].sort();
+    const ids = [...new Set([...members.keys(), ...shards.keys(), ...cluster.departed])].sort();
     fill("members", ids.map((id) => {
       const member = members.get(id), name = node("td", { class: "name" }, id), addr = node("span", { class: "addr" });
       if (id === cluster.node_id) name.append(node("span", { class: "faint" }, " (this manager)"));
@@ -139,7 +141,7 @@
     }));
     const seconds = cluster.members[0]?.recent_reads.window_seconds;
     $("members-note").textContent = seconds ? `The figures cover this manager's reads from each member in the last ${ago(seconds)}.` : "";
-    return ids.filter((id) => !members.has(id));
+    return ids.filter((id) => !members.has(id) && shards.has(id));
   }
 
   function drawNamespaces(all) {
@@ -207,7 +209,7 @@
         ["Evicted", share(c.evicted_blocks)], ["New", share(c.new_blocks)], ["Skipped", share(c.skipped_blocks)], ["Failed", share(c.failed_blocks)]]);
       $("ceiling-conclusion").textContent = c.conclusion;
       const missing = c.missing.length ? [`Missing: ${c.missing.map((m) => `${m.node_id} (${m.reason})`).join(", ")}${c.missing_members > c.missing.length ? " and others" : ""}.`] : [];
-      $("ceiling-note").textContent = [`Shares of ${count(c.blocks)} blocks. The ceiling is the hit rate with unlimited capacity.`, ...c.notes, ...missing].join(" ");
+      $("ceiling-note").textContent = [`Shares of ${count(c.blocks)} blocks. The ceiling is the hit rate with unlimited capacity.`, KINDS[c.kind], ...c.notes, ...missing].join(" ");
       $("ceiling-box").hidden = false;
     } catch (e) {
       $("ceiling-note").textContent = `These figures are out of date (${e.message}).`;
@@ -257,7 +259,7 @@
   }
   $("login").addEventListener("submit", (event) => {
     event.preventDefault();
-    token = $("token").value.trim();
+    token = $("token").value.trim().replace(/^Bearer\s+/i, "");
     $("token").value = "";
     $("login").hidden = true;
     try { sessionStorage.setItem("orbitkv-token", token); } catch { /* then a reload asks again */ }
