@@ -113,6 +113,9 @@ int fallocate64(int fd, int mode, off64_t offset, off64_t bytes) {
     if ((mode & FALLOC_FL_PUNCH_HOLE) != 0 && is_on("slow_holes")) {
         (void)poll(NULL, 0, 60); /* a pause */
     }
+    if ((mode & FALLOC_FL_PUNCH_HOLE) != 0) {
+        stall("stall_holes");
+    }
     return REAL(fallocate64)(fd, mode, offset, bytes);
 }
 /* NOLINTEND(readability-inconsistent-declaration-parameter-name) */

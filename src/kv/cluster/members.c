@@ -359,6 +359,7 @@ bool oc_kv_members_is_awaited(const struct oc_kv_members *m) {
 
 void oc_kv_members_leave(struct oc_kv_members *m) {
     OC_CHECK(oc_kv_members_is_awaited(m));
+    m->outage = (struct oc_kv_outage){0}; /* the peers stay, so nobody need wait for them later */
     run(m, OC_KV_MEMBERSHIP_LEAVE, NULL);
 }
 

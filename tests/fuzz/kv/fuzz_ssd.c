@@ -48,6 +48,22 @@ static void clean(struct oc_span index) {
     }
 }
 
+static void parse_models(struct oc_span bytes) {
+    static struct oc_kv_store store;
+    OC_CLEANUP(oc_buf_done) struct oc_buf encoded;
+
+    oc_buf_init(&encoded, OC_KV_MODELS_BYTES_MAX);
+    OC_CHECK(oc_kv_store_init(&store, DATA_BYTES, 1) == 0);
+    if (oc_kv_models_parse(bytes, &store) == 0) {
+        uint64_t version = oc_kv_store_labels(&store)->version;
+
+        OC_CHECK(oc_kv_models_encode(oc_kv_store_labels(&store), &encoded) == 0);
+        OC_CHECK(oc_kv_models_parse(oc_buf_span(&encoded), &store) == 0);
+        OC_CHECK(oc_kv_store_labels(&store)->version == version);
+    }
+    oc_kv_store_done(&store);
+}
+
 static void recover(struct oc_span index) {
     static struct oc_kv_store store;
     static struct oc_kv_ssd_index ssd;
@@ -87,6 +103,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
             repair(bytes, len);
         }
         parse_state(oc_span(bytes, len));
+        parse_models(oc_span(bytes, len));
         recover(oc_span(bytes, len));
         clean(oc_span(bytes, len));
         free(bytes);

@@ -12,6 +12,7 @@ from kvharness import hashes, payload, wait_for
 from kvpeers import PATIENT, restored, wait_members
 from kvshared import Node, shared, wait_written
 from kvssd import Faults, build_fault_library, empty_pool, ssd, wait_idle
+from test_cli import run
 from test_drop import namespaces
 
 import orbitkv
@@ -23,13 +24,14 @@ ON_SSD = "orbitkv_ssd_resident_blocks"
 class Prompt:
     """A chain whose bytes and hashes can be searched for."""
 
-    def __init__(self, model, seed, count=8):
+    def __init__(self, model, seed, count=8, label=""):
+        self.label = label
         self.model, self.keys = model, hashes(count, f"{model} {seed}")
         self.data = payload(count * BLOCK, f"{model} {seed}")
         self.blocks = [self.data[at : at + BLOCK] for at in range(0, len(self.data), BLOCK)]
 
     def of(self, manager):
-        return manager.connect(instance=self.model).namespace(self.model, BLOCK)
+        return manager.connect(instance=self.model).namespace(self.model, BLOCK, model=self.label)
 
     def save(self, manager):
         assert self.of(manager).save(self.keys, self.data) == len(self.keys)
@@ -179,6 +181,83 @@ def test_a_drop_deletes_its_objects_from_the_shared_tier(kv):
     assert manager.post("/cache/drop?namespace=all")[0] == 200
     assert manager.stop() == 0
     assert node.keys() == ["orbitkv/root", "orbitkv/v1/0-not-ours"]
+
+
+def test_writes_go_on_during_an_erasure(kv, disk):
+    faults = Faults(build_fault_library(kv.directory), kv.directory / "faults")
+    manager = kv.manager(*ssd(disk), env=faults.env)
+    private, other, later = Prompt("private", 0), Prompt("other", 0), Prompt("other", 1)
+    interleave(manager, private, other)
+    faults.on("stall_holes")
+    private.of(manager).drop()
+    faults.wait_stalled()
+    later.save(manager)  # It goes into the segment that is being erased.
+    manager.wait_metric(ON_SSD, 16)
+    waited = run(manager, "drop", "--wait", "--timeout=1")
+    assert waited.returncode == 1 and "has not erased its SSD" in waited.stderr
+    faults.off()
+    assert run(manager, "drop", "--wait").returncode == 0
+    assert private.traces(disk) == 0
+    manager.kill()
+    assert other.is_served(manager.start()) and later.is_served(manager)
+    assert_undamaged(manager)
+
+
+def test_the_padding_on_ssd_has_no_bytes_of_an_earlier_block(kv, disk):
+    manager, private = kv.manager(*ssd(disk)), Prompt("private", 0)
+    private.save(manager)
+    wait_idle(manager)
+    private.of(manager).drop()
+    wait_for(lambda: private.traces(disk) == 0, "the erasure")
+    assert manager.connect().namespace("odd", 5000).save(hashes(8), bytes(8 * 5000)) == 8
+    wait_idle(manager)
+    assert b"".join(map(read, disk.glob("*.blocks"))) == bytes(8 * BLOCK)
+
+
+def test_a_models_drop_finds_an_older_identity_after_a_crash(kv, disk):
+    manager = kv.manager(*ssd(disk))
+    old, other = Prompt("old", 0, label="llama"), Prompt("other", 0, label="qwen")
+    interleave(manager, old, other)
+    manager.kill()
+    dropped = run(manager.start(), "drop", "llama", "--wait")
+    assert dropped.returncode == 0 and "erased and synced" in dropped.stdout, dropped.stderr
+    assert (old.traces(disk), other.traces(disk)) == (0, 24)
+    assert b"llama" not in read(disk / "orbitkv.models")
+
+
+def test_a_models_drop_finds_its_blocks_in_the_shared_tier_and_lists_the_unnamed(kv):
+    node = Node(kv, "objects").start()
+    writer = kv.manager(*shared(node))
+    old, other = Prompt("old", 0, label="llama"), Prompt("other", 0, label="qwen")
+    unnamed = Prompt("unnamed", 0)
+    for prompt in (old, other, unnamed):
+        prompt.save(writer)
+    (name,) = (row["name"] for row in namespaces(writer) if "model" not in row)
+    assert writer.stop() == 0
+    manager = kv.manager(*shared(node))
+    Prompt("new", 0, label="llama").save(manager)
+    dropped = run(manager, "drop", "llama", "--wait")
+    assert dropped.returncode == 1 and dropped.stderr.count("  orbitkv drop ") == 1
+    assert f"  orbitkv drop {name}\n" in dropped.stderr
+    assert [len(prompt.objects(node)) for prompt in (old, other, unnamed)] == [0, 8, 8]
+    assert len(node.keys("/n/")) == 1
+    dropped = run(manager, "drop", name, "--wait")
+    assert dropped.returncode == 0 and "not covered: the object cache" in dropped.stdout
+    assert unnamed.objects(node) == []
+
+
+def test_a_models_drop_finds_blocks_that_have_migrated(kv, disk):
+    etcd, old = kv.etcd(), Prompt("old", 0, label="llama")
+    holder = kv.member(etcd, "holder", ["holder"], *ssd(disk), *PATIENT)
+    leaver = kv.member(etcd, "leaver", ["holder"], *PATIENT)
+    wait_members(holder, leaver)
+    old.save(leaver)
+    assert leaver.stop() == 0
+    holder.wait_metric(ON_SSD, 8)
+    newcomer = kv.member(etcd, "newcomer", ["holder"], *PATIENT)
+    dropped = run(newcomer, "drop", "llama", "--wait")
+    assert dropped.returncode == 0, dropped.stderr
+    assert old.traces(disk) == 0
 
 
 class WallClock:

@@ -79,6 +79,7 @@ def test_a_listening_router_sees_a_reset_after_each_start(kv):
     for life in (1, 2):
         describe_all(blocks, [key], [7, 8], 2, topic=POD)
         assert blocks.save([key], bytes(256)) == 1
+        router.until(lambda life=life: len(router.events(POD)) >= 3 * life - 1)
         blocks.drop()
         router.until(lambda life=life: len(router.events(POD)) >= 3 * life)
         assert manager.stop() == 0
@@ -122,6 +123,24 @@ def test_replay_and_the_doctor(kv, capsys):
     assert replay(dealer, 2) == router.messages[2:]
     assert replay(dealer, 2**63) == []
     assert cli.main(doctor) == 0
+
+
+def test_a_replay_has_no_tokens_of_a_dropped_model(kv):
+    manager = kv.manager(*ON)
+    cache, router, keys = manager.connect(), Subscriber(kv, manager), hashes(2)
+    for name, key, tokens in (("private", keys[0], [1, 2]), ("other", keys[1], [3, 4])):
+        blocks = cache.namespace(name, 256, model=name)
+        describe_all(blocks, [key], tokens, 2)
+        assert blocks.save([key], bytes(256)) == 1
+    router.until(lambda: len(router.blocks("orbitkv", "BlockStored")) == 2)
+    assert cli.main(["drop", "private", "--wait", f"--manager=127.0.0.1:{manager.http_port}"]) == 0
+    router.until(lambda: router.blocks("orbitkv", "BlockRemoved"))
+    dealer = open_socket(kv, zmq.DEALER)
+    dealer.connect(f"tcp://127.0.0.1:{port_of(manager, 'replay')}")
+    live, router.messages = router.messages, replay(dealer, 0)
+    assert [message[1] for message in router.messages] == [message[1] for message in live]
+    assert chains(router.events("orbitkv")) == {short(keys[1]): (None, [3, 4])}
+    assert router.blocks("orbitkv", "BlockRemoved") == [short(keys[0])]
 
 
 def test_both_event_ports_refuse_wrong_removed_and_missing_tokens(kv):

@@ -19,7 +19,7 @@ from kvpeers import PATIENT, restored
 from orbitkv import cli
 from orbitkv.cli._engine_flags import Command
 from orbitkv.cli._manager import Failure
-from orbitkv.cli._supervisor import pause_s
+from orbitkv.cli._supervisor import LOG_BYTES, pause_s
 
 VLLM, SGLANG = "vllm serve m", "python -m sglang.launch_server --model-path m"
 TRANSFER, BACKEND = "--kv-transfer-config", "--hicache-storage-backend-extra-config"
@@ -281,25 +281,44 @@ def test_a_containers_stop_waits_for_the_engine_and_migrates_the_blocks(kv, mach
     assert restored(peer.connect().namespace("model", 4), [b"early", b"late"]) == b"datamore"
 
 
-# As tini, it runs one command, adopts orphans, and ends with that command.
-INIT = """
-import ctypes, os, subprocess, sys
-ctypes.CDLL(None).prctl(15, b"tini", 0, 0, 0)
-sys.exit(subprocess.call(sys.argv[1:], preexec_fn=os.setpgrp))
-"""
-# As `ssh HOST 'COMMAND &'`. The pipe ends when the command has.
-DETACHING_SCRIPT = """
-sh -c '(while [ -e /proc/$$ ]; do sleep 0.1; done; exec "$@") &' sh "$@" | cat
-"$1" -m orbitkv stop
+# It restarts one of two engines, kills the manager, and waits for `run` to report that.
+RESTARTING_SCRIPT = """
+mkfifo /tmp/first /tmp/second
+"$@" >/tmp/first & first=$!; exec 3</tmp/first; read -r _ <&3
+"$@" >/tmp/second 2>/tmp/output & exec 4</tmp/second; read -r _ <&4
+kill -USR1 $first; read -r _ <&3; kill $first; wait $first
+"$1" -c 'import orbitkv; print(orbitkv.connect(timeout=30).namespace("model", 4).lookup([b"late"]))'
+"$1" -c 'import os; from orbitkv.cli import _local; os.kill(_local.find().pid, 9)'
+until grep -q 'the manager has ended with signal 9' /tmp/output; do sleep 0.1; done
 """
 
 
 @pytest.mark.needs("network", "mounts")
-def test_only_the_command_of_an_init_takes_its_manager_along(machine):
-    container = ["setsid", "-w", "unshare", "-pf", "--mount-proc", sys.executable, "-c", INIT]
-    assert "stopping the manager" in machine.run(*container, *line())[1]
-    output, log = machine.run(*container, "sh", "-c", DETACHING_SCRIPT, "sh", *line())
-    assert output.endswith("the manager has stopped\n"), output + log
+def test_an_engines_end_leaves_the_pool_and_a_crash_reaches_the_containers_output(machine):
+    words = line()
+    words[words.index(ENGINE)] = SERVER
+    container = ["setsid", "-w", "unshare", "-pf", "--mount-proc"]
+    output, log = machine.run(*container, "sh", "-c", RESTARTING_SCRIPT, "sh", *words)
+    assert output == "1\n" and "saves its blocks" not in log, log
+
+
+@pytest.mark.needs("network", "mounts")
+def test_tmpdir_stands_in_for_a_read_only_tmp(machine):
+    machine.run("sh", "-ec", "mkdir /run/scratch; mount -o remount,bind,ro /tmp")
+    machine.env |= {"TMPDIR": "/run/scratch", "XDG_STATE_HOME": "/run/scratch"}
+    assert "logs to /run/scratch/" in machine.run(*line())[1]
+    assert json.loads(machine.run(*line())[0])["found"] == 1
+    assert orbitkv(machine, "stop") == "the manager has stopped\n"
+
+
+@pytest.mark.long
+@pytest.mark.needs("network", "mounts")
+def test_the_log_has_a_size_limit(machine):
+    machine.run(*line())
+    log = f"/tmp/orbitkv-manager-{os.geteuid()}.log"
+    machine.run("sh", "-c", f"head -c {2 * LOG_BYTES} /dev/zero >>{log}")
+    wait_for(lambda: int(machine.run("stat", "-c%s", log)[0]) < LOG_BYTES, "the rotation")
+    assert int(machine.run("stat", "-c%s", f"{log}.1")[0]) == LOG_BYTES
 
 
 # As supervisord with killasgroup. The pipe ends when the engine's worker has.

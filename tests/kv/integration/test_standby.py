@@ -1,0 +1,97 @@
+"""A manager whose container may end: it saves its blocks and leaves etcd, but keeps its pool."""
+
+import signal
+import time
+
+import pytest
+from kvharness import wait_for
+from kvpeers import PATIENT, join, restored, wait_members
+from kvssd import ssd
+
+from orbitkv.cli import _local
+
+MEMBERS = "orbitkv_membership_members"
+
+
+def blocks_of(manager, identity="model"):
+    return manager.connect().namespace(identity, 4)
+
+
+def stand_by(manager, disconnect=True):
+    while disconnect and manager.clients:
+        manager.clients.pop().close()
+    before = _local.ask(manager.socket).facts["standbys"]
+    manager.process.send_signal(signal.SIGUSR2)
+    wait_for(lambda: _local.ask(manager.socket).facts["standbys"] > before, "the standby")
+
+
+def pair(kv):
+    return join(kv, kv.etcd(), ["a", "b"], ["a", "b"], "--catalog-placement=auto", *PATIENT)
+
+
+def test_it_keeps_its_pool_but_no_block_that_was_dropped_meanwhile(kv):
+    a, b = pair(kv)
+    for identity in ("model", "dropped"):
+        assert blocks_of(a, identity).save([b"key"], b"data") == 1
+    stand_by(a)
+    b.wait_metric(MEMBERS, 1)
+    assert restored(blocks_of(b), [b"key"]) == b"data"
+    blocks_of(b, "dropped").drop()
+    assert a.metric("orbitkv_cache_resident_blocks") == 2
+    assert blocks_of(a, "dropped").lookup([b"key"]) == 0
+    wait_members(a, b)
+    assert a.metric("orbitkv_cache_resident_blocks") == 1
+    assert restored(blocks_of(a), [b"key"]) == b"data"
+    assert a.metric("orbitkv_pooling_draining") == 0
+
+
+@pytest.mark.long
+def test_it_serves_no_block_until_it_has_read_the_drops_again(kv):
+    etcd = kv.etcd()
+    manager = kv.member(etcd, "a", ["a"])
+    assert blocks_of(manager).save([b"key"], b"data") == 1
+    stand_by(manager)
+    etcd.pause()
+    blocks = blocks_of(manager)
+    assert (blocks.lookup([b"key"]), blocks.restore([b"key"], bytearray(4))) == (0, 0)
+    assert blocks.save([b"new"], b"more") == 1
+    etcd.resume()
+    wait_members(manager)
+    assert restored(blocks, [b"key"]) + restored(blocks, [b"new"]) == b"datamore"
+
+
+@pytest.mark.long
+def test_it_returns_by_itself_and_stays_for_a_connected_engine(kv):
+    a, b = pair(kv)
+    stand_by(a)
+    wait_members(a, b)
+    blocks = blocks_of(a)
+    assert blocks.save([b"key"], b"data") == 1
+    stand_by(a, disconnect=False)
+    assert (a.metric("orbitkv_membership_epoch"), b.metric(MEMBERS)) == (2, 2)
+    assert restored(blocks, [b"key"]) == b"data"
+    stand_by(a)
+    a.kill()
+    assert b.post("/cache/drop?namespace=all")[0] == 200
+    assert restored(blocks_of(b), [b"key"]) == b""
+
+
+def test_its_ssd_is_flushed(kv, disk):
+    manager, keys = kv.manager(*ssd(disk)), [b"%d" % i for i in range(2000)]
+    assert blocks_of(manager).save(keys, 2000 * b"data") == 2000
+    stand_by(manager)
+    manager.kill()
+    assert manager.start().metric("orbitkv_ssd_resident_blocks") == 2000
+
+
+@pytest.mark.long
+def test_a_silent_peer_does_not_hold_it_for_the_drains_timeout(kv):
+    flags = ["--catalog-placement=auto", "--membership-ttl-secs=30"]
+    a, b = join(kv, kv.etcd(), ["a", "b"], ["a", "b"], *flags)
+    assert blocks_of(a).save([b"key"], b"data") == 1
+    b.pause()
+    began_s = time.monotonic()
+    stand_by(a)
+    took_s = time.monotonic() - began_s
+    b.resume()
+    assert took_s < 15, "the timeout is 20 s"
