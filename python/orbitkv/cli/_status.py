@@ -261,7 +261,8 @@ def _print_lookups(members: list[dict[str, Any]]) -> None:
     rows: list[list[Any]] = []
     for member in members:
         if blocks := sum(member.get("lookup_blocks", {}).values()):
-            rows.append([member["node_id"], blocks, percent(member["lookup_blocks"]["hit"], blocks)])
+            found = percent(member["lookup_blocks"]["hit"], blocks)
+            rows.append([member["node_id"], blocks, found])
     if rows:
         print("The queried blocks are those of restores and leases. Plain lookups count apart:\n")
         print_table([["NODE", "BLOCKS LOOKED UP", "FOUND"], *rows])

@@ -82,9 +82,12 @@ static void check_flush(struct oc_kv_standby *s, uint64_t now_ns) {
     }
     if (members == NULL || !oc_kv_members_is_awaited(members)) {
         become_ready(s, now_ns);
-    } else if (now_ns < s->drain_end_ns && oc_kv_members_awaits_successors(members)) {
         return;
-    } else if (!has_engines(&m->engines) && m->dropper.drop_count == 0) {
+    }
+    if (now_ns < s->drain_end_ns && oc_kv_members_awaits_successors(members)) {
+        return;
+    }
+    if (!has_engines(&m->engines) && m->dropper.drop_count == 0) {
         oc_log(OC_LOG_INFO, "leaving etcd until an engine connects, or for 10 s");
         s->state = OC_KV_STANDBY_LEAVING;
         s->deadline_ns = now_ns + LEAVE_NS;

@@ -365,7 +365,8 @@ static int erase_blocks(struct oc_kv_files *f, const struct oc_kv_cleaning *c) {
         }
         atomic_fetch_add(&f->progress, 1); /* reads of this file may be waiting for it */
     }
-    return errnum != 0 ? errnum : sync_file(f, name_of(c->segment_id, BLOCKS));
+    oc_activity_check_sync();
+    return errnum == 0 && fsync(fd) != 0 ? errno : errnum;
 }
 
 static int write_part(const struct oc_kv_files *f, struct name name, int flags,

@@ -40,11 +40,9 @@ bool oc_kv_demand_init(struct oc_kv_demand *d, size_t history_sets, bool has_pee
                        uint64_t now_ms) {
     *d = (struct oc_kv_demand){.minutes = calloc(MINUTES, sizeof *d->minutes),
                                .open = calloc(1, sizeof *d->open),
-                               .plain = {.minutes = calloc(MINUTES, sizeof *d->minutes)},
                                .has_peers = has_peers,
                                .started_ms = now_ms};
-    if (d->minutes == NULL || d->plain.minutes == NULL || d->open == NULL ||
-        !oc_kv_history_init(&d->history, history_sets)) {
+    if (d->minutes == NULL || d->open == NULL || !oc_kv_history_init(&d->history, history_sets)) {
         oc_kv_demand_done(d);
         return false;
     }
@@ -67,7 +65,8 @@ size_t oc_kv_demand_bytes(const struct oc_kv_demand *d) {
     if (!is_on(d)) {
         return 0;
     }
-    return d->history.set_count * sizeof *d->history.sets + 2 * sizeof *d->minutes * MINUTES +
+    size_t minutes = d->plain.minutes != NULL ? 2 * MINUTES : MINUTES;
+    return d->history.set_count * sizeof *d->history.sets + minutes * sizeof *d->minutes +
            sizeof *d->open;
 }
 
@@ -342,6 +341,10 @@ static void count_skipped(struct oc_kv_demand *d, const struct oc_kv_query_outco
 
 static void count_plain(struct oc_kv_demand *d, const struct oc_kv_query_outcome *q,
                         uint64_t now_ms) {
+    if (d->plain.minutes == NULL &&
+        (d->plain.minutes = calloc(MINUTES, sizeof *d->minutes)) == NULL) {
+        return;
+    }
     struct oc_kv_demand_minute *minute = current_minute(d->plain.minutes, now_ms);
     struct oc_kv_demand_counts counts = {.queries = 1,
                                          .hits = q->hits,
@@ -429,7 +432,7 @@ static bool lookups_show_demand(const struct oc_kv_demand *d, uint64_t now_ms) {
 void oc_kv_demand_report(const struct oc_kv_demand *d, uint64_t threshold, uint64_t now_ms,
                          struct oc_kv_demand_report *ret) {
     ret->counts = (struct oc_kv_demand_counts){0};
-    ret->counts_lookups = is_on(d) && lookups_show_demand(d, now_ms);
+    ret->counts_lookups = d->plain.minutes != NULL && lookups_show_demand(d, now_ms);
     ret->uptime_s = oc_excess(now_ms, d->started_ms) / 1000;
     ret->history_threshold = oc_kv_threshold_of(oc_kv_history_stride(&d->history, now_ms));
     oc_kv_miss_sample_init(&ret->misses, oc_min(threshold, ret->history_threshold));

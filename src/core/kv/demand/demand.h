@@ -81,7 +81,7 @@ struct oc_kv_demand {
     struct oc_kv_demand_counts
         totals; /* since the start; they never fall, and have only blocks that hit or missed */
     struct {    /* the same for plain lookups */
-        struct oc_kv_demand_minute *minutes;
+        struct oc_kv_demand_minute *minutes; /* NULL before the first */
         uint64_t carried;
         struct oc_kv_demand_counts totals;
     } plain;
