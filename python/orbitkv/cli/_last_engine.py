@@ -71,6 +71,6 @@ def prepare_for_the_end(manager: HostManager, presence: Presence) -> None:
     if local is None:
         if manager.is_ours and not _local.is_taken(manager.home.socket):  # It has no pool yet.
             _stop.stop(manager.home.socket, _BEYOND_DRAIN_S)
-    elif local.pid != 0 and "standbys" in local.facts:
+    elif local.pid != 0 and local.facts.get("started_by_run") and "standbys" in local.facts:
         say("the manager saves its blocks, in case the container ends; it keeps its pool")
         _await_standby(local)

@@ -11,7 +11,7 @@ import pytest
 from kvharness import hashes, payload, wait_for
 from kvpeers import PATIENT, restored, wait_members
 from kvshared import Node, shared, wait_written
-from kvssd import Faults, build_fault_library, empty_pool, ssd, wait_idle
+from kvssd import Faults, build_fault_library, empty_pool, record, ssd, wait_idle
 from test_cli import run
 from test_drop import namespaces
 
@@ -257,6 +257,31 @@ def test_a_models_drop_finds_blocks_that_have_migrated(kv, disk):
     newcomer = kv.member(etcd, "newcomer", ["holder"], *PATIENT)
     dropped = run(newcomer, "drop", "llama", "--wait")
     assert dropped.returncode == 0, dropped.stderr
+    assert old.traces(disk) == 0
+
+
+@pytest.mark.long
+def test_doctor_warns_before_the_list_of_drops_is_full(kv, disk):
+    disk.mkdir(exist_ok=True)
+    names = b"".join(n.to_bytes(32, "big") + struct.pack("<Q", 7) for n in range(30000))
+    (disk / "orbitkv.state").write_bytes(record(b"OKVS", 1, bytes(8) + names))
+    manager = kv.manager(*ssd(disk))
+    assert manager.metric("orbitkv_drop_list_entries") == 30000
+    assert "WARNING drops: the list of drops has 30000 of 65536" in run(manager, "doctor").stdout
+    assert manager.post("/cache/drop?namespace=all")[0] == 200
+    assert "WARNING drops" not in run(manager, "doctor").stdout
+
+
+@pytest.mark.long
+def test_a_model_keeps_its_label_while_more_come_and_go_than_the_table_holds(kv, disk):
+    manager, old = kv.manager(*ssd(disk)), Prompt("old", 0, label="llama")
+    old.save(manager)
+    cache = manager.connect()
+    for number in range(9000):
+        cache.namespace(f"brief {number}", BLOCK, model="brief").close()
+    assert manager.stop() == 0
+    assert (disk / "orbitkv.models").stat().st_size == 16 + 64 * 8192
+    assert run(manager.start(), "drop", "llama", "--wait").returncode == 0
     assert old.traces(disk) == 0
 
 

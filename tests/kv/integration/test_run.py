@@ -321,6 +321,22 @@ def test_the_log_has_a_size_limit(machine):
     assert int(machine.run("stat", "-c%s", f"{log}.1")[0]) == LOG_BYTES
 
 
+TERMINAL = "import pty, sys; pty.spawn(sys.argv[1:])"
+INIT = [sys.executable, "-c", "import subprocess, sys; subprocess.call(sys.argv[1:])"]
+
+
+@pytest.mark.long
+@pytest.mark.needs("network", "mounts")
+@pytest.mark.parametrize(
+    ("first", "says"),
+    [(["bash", "--norc", "-ic", '"$@"; true', "-"], "outlives"), (INIT, "saves its blocks")],
+    ids=["interactive shell", "init"],
+)
+def test_with_a_terminal_only_a_containers_command_stays_the_engines_parent(machine, first, says):
+    container = ["unshare", "-pf", "--mount-proc", *first]
+    assert says in machine.run(sys.executable, "-c", TERMINAL, *container, *line())[0]
+
+
 # As supervisord with killasgroup. The pipe ends when the engine's worker has.
 GROUP_KILLER = """
 import os, signal, subprocess, sys
