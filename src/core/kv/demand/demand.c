@@ -431,14 +431,19 @@ static bool lookups_show_demand(const struct oc_kv_demand *d, uint64_t now_ms) {
 
 void oc_kv_demand_report(const struct oc_kv_demand *d, uint64_t threshold, uint64_t now_ms,
                          struct oc_kv_demand_report *ret) {
+    const struct oc_kv_demand_minute *minutes = d->minutes;
+
     ret->counts = (struct oc_kv_demand_counts){0};
-    ret->counts_lookups = d->plain.minutes != NULL && lookups_show_demand(d, now_ms);
+    ret->counts_lookups = false;
+    if (d->plain.minutes != NULL && lookups_show_demand(d, now_ms)) {
+        ret->counts_lookups = true;
+        minutes = d->plain.minutes;
+    }
     ret->uptime_s = oc_excess(now_ms, d->started_ms) / 1000;
     ret->history_threshold = oc_kv_threshold_of(oc_kv_history_stride(&d->history, now_ms));
     oc_kv_miss_sample_init(&ret->misses, oc_min(threshold, ret->history_threshold));
-    for (size_t i = 0; is_on(d) && i < MINUTES; i++) {
-        const struct oc_kv_demand_minute *minute =
-            ret->counts_lookups ? &d->plain.minutes[i] : &d->minutes[i];
+    for (size_t i = 0; minutes != NULL && i < MINUTES; i++) {
+        const struct oc_kv_demand_minute *minute = &minutes[i];
 
         if (!is_in_window(minute->number, now_ms)) {
             continue;
