@@ -537,9 +537,15 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         return self._worker.description
 
     def handle_preemptions(self, kv_connector_metadata: KVConnectorMetadata) -> None:
-        """The first hook of a step. vLLM prepares the inputs, and may zero blocks, after it."""
-        if isinstance(kv_connector_metadata, Plan) and kv_connector_metadata.starts_at_once:
-            self._worker.start_loads(kv_connector_metadata)
+        """The first hook of a step. vLLM prepares the inputs, and may zero blocks, after it.
+
+        It also loads the step's LoRA adapters only then, which a load must be able to verify.
+        """
+        plan = kv_connector_metadata
+        if not isinstance(plan, Plan) or not plan.starts_at_once:
+            return
+        if not any(load.adapter for load in plan.loads.values()):
+            self._worker.start_loads(plan)
 
     def bind_connector_metadata(self, connector_metadata: KVConnectorMetadata) -> None:
         super().bind_connector_metadata(connector_metadata)

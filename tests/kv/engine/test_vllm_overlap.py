@@ -106,3 +106,9 @@ def test_the_last_block_of_a_prompt_is_loaded_too(case, in_step):
 )
 def test_other_engines_load_as_without_the_option(case, kind, options):
     assert case("last_block", kind, options, in_step=False)["cached"] == 96
+
+
+@pytest.mark.ci
+def test_a_load_verifies_the_adapter_that_vllm_loads_for_its_step(case):
+    result = case("replaced_adapter", options={"enable_lora": True})
+    assert result == {"cached": 0, "is_right": True}

@@ -23,6 +23,14 @@ def case(call):
     return case
 
 
+@pytest.mark.parametrize("failures", [0, 1])
+def test_the_tail_of_a_race_may_overlap_its_pass(call, failures):
+    options = OPTIONS | {"before_start": "layer_loads:divide_layers"}
+    arguments = {"function": "overlap_cases:raced_tail", "disk_bytes_per_s": 256 * TINY_TOKEN_BYTES}
+    result = passed(call("run", "dense", options, case="apply", failures=failures, **arguments))
+    assert result == {"start": "IN_MID_COPY", "is_right": True}
+
+
 @MODELS
 @pytest.mark.parametrize("in_pool", [0, 64])
 def test_a_raced_hit_has_the_logits_of_a_prefill_and_true_counts(case, in_pool, real_model):

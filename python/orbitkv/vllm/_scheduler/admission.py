@@ -78,7 +78,7 @@ class Admission:
         """Whether a request that awaits no load may run now. If not, it reserves the next place."""
         if self._step_size is None:
             return True
-        loads = self._queue.waiting_for_loads()
+        loads = self._queue.waiting_for_loads
         ahead = [load for load in loads if load.rank < request.rank and not self._is_slow(load)]
         has_place = self._open_places(self._step_size) > len(ahead)
         if has_place and not self._gives_way(request, cached, ahead, self._step_size):
@@ -101,7 +101,7 @@ class Admission:
         """The same for the start of a load. Behind slow loads, it reserves nothing."""
         if self._step_size is None:
             return True
-        ahead = self._queue.waiting_for_loads()
+        ahead = list(self._queue.waiting_for_loads)
         if request.is_hit_in_pool:  # A slow disk or peer must not hold it up.
             ahead = [load for load in ahead if load.is_hit_in_pool or not self._is_slow(load)]
         if self._has_room_after(ahead, self._step_size):

@@ -30,7 +30,7 @@ from .rechecks import Rechecks
 from .request import Queue, State, TrackedRequest
 from .routers import Routers
 from .search import NO_HANDOFF, Hit, Search
-from .shared_loads import SharedLoads
+from .shared_loads import SharedLoads, first_hash
 from .slow_hits import SlowHits
 from .starts import Starts
 
@@ -351,6 +351,7 @@ class Loads:
         if request.hit:
             load.awaits_reads = not request.is_hit_in_pool
         self._transfers[request.id] = load
+        request.first_loaded_hash = first_hash(request.prompt, tokens)
         self._enter(request, State.LOADING)
         return load
 
@@ -384,6 +385,7 @@ class Loads:
     def join_batch(self, request: TrackedRequest) -> None:
         """vLLM runs it, while its load goes on and keeps its leases."""
         request.start = Start.AT_ONCE
+        self.queue.enter(request, State.LOADING)
         request.outcome.end_wait()
 
     def fail_in_step(self, request: TrackedRequest) -> None:

@@ -45,7 +45,8 @@ class Outcomes:
         if request.load and request.start is not Start.AT_ONCE:
             outcome.begin_wait("load")
         if not outcome.has_run:
-            outcome.start = request.start
+            has_start = request.load or request.start is Start.RECOMPUTED
+            outcome.start = request.start if has_start else Start.AT_END
             outcome.promised_tokens = max(outcome.promised_tokens, request.load.stop)
             if _is_reported(request):
                 outcome.next_stop = self._why_no_more(request) or Stop.ENGINE_CHOICE
@@ -102,8 +103,9 @@ class Outcomes:
         outcome.log(_logger)
         if not is_traced(vllm_request):
             return
-        loaded = range(outcome.engine_hit, outcome.engine_hit + outcome.loaded)
-        nbytes = self._managers.bytes_of(request.prompt.rules, loaded) if loaded else 0
+        rules, end = request.prompt.rules, outcome.engine_hit + outcome.loaded
+        blocks = range(outcome.engine_hit, end + -end % rules.step)  # They are copied whole.
+        nbytes = self._managers.bytes_of(rules, blocks) if outcome.loaded else 0
         fields = outcome.fields() | {"loaded_bytes": nbytes, "start": outcome.start.name.lower()}
         fields |= {f"{kind}_wait_ms": 1000 * seconds for kind, seconds in outcome.waits_s.items()}
         add_span(vllm_request, outcome.began_ns, outcome.ended_ns, fields)

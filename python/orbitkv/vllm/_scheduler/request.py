@@ -76,6 +76,7 @@ class TrackedRequest:
     prefetched: Hit | None = None  # what was read into the pools while it was queued
     load: range = range(0)  # the tokens of its latest load
     load_step: int = 0  # in which that began
+    first_loaded_hash: bytes = b""  # see shared_loads.py
     load_number: int | None = None  # while it is LOADING; see step_loads.py
     has_searched: bool = False
     start: Start = Start.AT_END  # of the latest answer
@@ -161,13 +162,17 @@ class Queue:
     def __init__(self) -> None:
         self.step = 0
         self._by_state: dict[State, dict[TrackedRequest, None]] = {state: {} for state in State}
+        self.waiting_for_loads: dict[TrackedRequest, None] = {}  # LOADING, and not in the batch
 
     def __getitem__(self, state: State) -> Collection[TrackedRequest]:
         return self._by_state[state]
 
     def enter(self, request: TrackedRequest, state: State) -> None:
         self._by_state[request.state].pop(request, None)
+        self.waiting_for_loads.pop(request, None)
         request.state = state
+        if state is State.LOADING and not request.is_in_batch:
+            self.waiting_for_loads[request] = None
         if state is not State.ENDED:
             self._by_state[state][request] = None
 
@@ -176,10 +181,7 @@ class Queue:
         return sum(len(self[state]) for state in (State.QUEUED, State.SEARCHING, State.ANSWERED))
 
     def count_in_batch(self) -> int:
-        return len(self[State.RUNNING]) + len(self[State.LOADING]) - len(self.waiting_for_loads())
-
-    def waiting_for_loads(self) -> list[TrackedRequest]:
-        return [request for request in self[State.LOADING] if not request.is_in_batch]
+        return len(self[State.RUNNING]) + len(self[State.LOADING]) - len(self.waiting_for_loads)
 
     def loaders(self) -> list[TrackedRequest]:
         """Those whose load has begun, and that are not yet RUNNING."""

@@ -196,7 +196,7 @@ class Search:
             any(forecasts) and seen > self._reusable
         ):  # A cut or a race must leave a token to compute.
             self._release()
-            self._end = self._reusable
+            self._end, self.tokens = self._reusable, range(self._start, self._reusable)
             return (yield from self._lease_longest())
         if any(forecasts):
             return (yield from self._lease_worthwhile(seen, [*map(Found, found, forecasts)]))

@@ -19,7 +19,7 @@ def _hash_at(prompt: Prompt, tokens: int) -> bytes:
     return found
 
 
-def _first_hash(prompt: Prompt, load: range) -> bytes:
+def first_hash(prompt: Prompt, load: range) -> bytes:
     return _hash_at(prompt, min(load.start + prompt.rules.step, load.stop))
 
 
@@ -34,8 +34,8 @@ class SharedLoads:
 
     def _loaders_of(self, prompt: Prompt, tokens: range) -> list[TrackedRequest]:
         """Those whose loads begin with the same block."""
-        first, loaders = _first_hash(prompt, tokens), self._queue.loaders()
-        return [each for each in loaders if _first_hash(each.prompt, each.load) == first]
+        first, loaders = first_hash(prompt, tokens), self._queue.loaders()
+        return [each for each in loaders if each.first_loaded_hash == first]
 
     def is_second(self, request: TrackedRequest, tokens: range) -> bool:
         """Whether a load of the same whole blocks cannot be shared, because of its partial block.

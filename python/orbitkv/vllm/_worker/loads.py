@@ -278,9 +278,9 @@ class Loads:
 
     def begin_pass(self, plan: Plan, calls_hooks: bool) -> None:
         self.end_pass()  # vLLM calls no more hooks in a step that has raised.
-        self._reap_runs()
         if plan.idle and self._runs:
             wait(self._runs, _IDLE_WAIT_S, FIRST_COMPLETED)
+        self._reap_runs()
         for load in list(self._loads):
             number = load.transfer.load_number
             if number is not None and number in plan.awaited:

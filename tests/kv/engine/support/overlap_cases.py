@@ -2,11 +2,14 @@
 
 import os
 import signal
+import tempfile
 import threading
 import time
+from pathlib import Path
 from unittest import mock
 
 import layer_loads
+import race_cases
 import torch
 from engines import tokens
 from kvharness import wait_for
@@ -228,3 +231,45 @@ def last_block(engine, in_step):
     assert again["cached"] == len(PREFIX)
     assert result["tokens"] == right
     return {"cached": result["cached"], "saves": engine.side.saves.count - saves}
+
+
+def replaced_adapter(engine):
+    """Its files change after the scheduler has read them, and before vLLM loads them."""
+    allow_any_copy(engine)
+    (runner,) = engine.llm.collective_rpc(lambda worker: worker.model_runner)
+    execute, prompt = runner.execute_model, tokens(1, 200)
+
+    def in_the_gpu_runners_order(step, *args, **kwargs):
+        get_kv_transfer_group().handle_preemptions(step.kv_connector_metadata)
+        return execute(step, *args, **kwargs)
+
+    runner.execute_model = in_the_gpu_runners_order
+    with tempfile.TemporaryDirectory() as folder:
+        engine.write_adapter(Path(folder), 1)
+        old = engine.ask(prompt, 6, lora=["a", 1, folder])["tokens"]
+        engine.forget()
+        engine.add(prompt, 6, lora=["a", 2, folder])
+        engine.answer_together()
+        engine.write_adapter(Path(folder), 2)
+        (result,) = engine.finish()
+        right = engine.ask(prompt, 6, lora=["a", 3, folder], salt="computed")["tokens"]
+    assert old != right
+    return {"cached": result["cached"], "is_right": result["tokens"] == right}
+
+
+def raced_tail(engine, failures):
+    """The tail of a raced hit is too long for one step's budget."""
+    (right,) = replies(engine, [race_cases.PROMPT], 4, salt="computed")
+    race_cases.leave_to_disk(engine, race_cases.PROMPT)
+    layer_loads.copies_take(engine.side, lambda: 2)
+    engine.side._times.first_prefill_s = lambda tokens: 0
+    with engine.failing(failures):
+        engine.add(race_cases.PROMPT, 4)
+        race = race_cases.step_until(engine, race_cases.Phase.COMPUTING)
+        while race.is_reading:
+            engine.side._races._poll()
+        race_cases.step_until(engine, race_cases.Phase.JOINED)
+        start, tail = race.request.start.name, len(race.request.load)
+        (result,) = engine.finish()
+    assert result["cached"] == tail > 0
+    return {"start": start, "is_right": result["tokens"] == right}
