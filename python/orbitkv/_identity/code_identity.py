@@ -1,7 +1,8 @@
 """Describes a model's code as far as the engine's version does not, for the identity.
 
 That is the source of its layers' classes, and its hooks and replaced forward methods with the
-values that they refer to. A built-in model without those has an empty description.
+values that they refer to. A built-in model without those, and without layers of transformers or
+timm, has an empty description.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import functools
 import logging
 import os
 import sys
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path, PurePath
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
@@ -22,6 +23,8 @@ import torch
 
 from .._client.errors import Error
 from .code_sources import Sources, bytecode, of_folder
+from .label import Label, Package
+from .libraries import ENGINES, is_library, spec_of, version_of
 from .model import digest
 from .model_code import Addition, foreign_code, is_from
 from .unknown import Unknown, unknown
@@ -32,7 +35,8 @@ from .weight_signs import modules_of
 MODEL_LIBRARIES = ("timm", "transformers")
 # These decorate the methods of the others.
 _DECORATORS = ("contextlib", "kernels", "typing_extensions")
-LIBRARIES = {*MODEL_LIBRARIES, *_DECORATORS, "orbitkv", "sglang", "torch", "torchvision", "vllm"}
+# A name is not enough to be one of these; see is_library().
+LIBRARIES = {*MODEL_LIBRARIES, *_DECORATORS, *ENGINES, "orbitkv", "torch", "torchvision"}
 # A layer leaves its arithmetic to these objects, which a plug-in can supply.
 _DELEGATES = ("impl", "quant_method")
 _PLAIN = (type(None), bool, int, float, complex, str, bytes, range, slice, enum.Enum, PurePath)
@@ -46,6 +50,7 @@ class Code(NamedTuple):
 
     own: frozenset[str]
     libraries: frozenset[str]  # of MODEL_LIBRARIES
+    packages: frozenset[Package] = frozenset()  # what those digests cover, for the label
 
 
 def describe_code(models: Sequence[Any], is_built_in: bool) -> Code:
@@ -54,16 +59,25 @@ def describe_code(models: Sequence[Any], is_built_in: bool) -> Code:
     delegates = [vars(each).get(name) for each in modules.values() for name in _DELEGATES]
     classes = {type(each) for each in (*modules.values(), *delegates)}
     try:
-        own = describe_classes(classes) | describe_additions(modules, Sources(LIBRARIES))
-        if is_built_in and not own:
-            return Code(own, frozenset())
-        return Code(own, _describe_libraries(classes))
+        sources = Sources(LIBRARIES)
+        own = describe_classes(classes, sources) | describe_additions(modules, sources)
+        used = {base.__module__ for each in classes for base in each.__mro__}
+        used |= sources.imported_libraries
+        if own or not is_built_in:
+            used.add("transformers")
+        libraries = _describe_libraries(used)
+        packages = frozenset([*libraries, *sources.packages.values()])
+        return Code(own, frozenset(each.digest for each in libraries), packages)
     except Exception as error:  # It reads objects and files of any kind.
         return Code(frozenset([unknown_code(error)]), frozenset())
 
 
-def identity_of_ranks(ranks: Sequence[Code], tensor_ranks: int) -> dict[str, str]:
+def identity_of_ranks(
+    ranks: Sequence[Code], tensor_ranks: int, label: Label | None = None
+) -> dict[str, str]:
     """It does not depend on the numbers of ranks, unless those of one pipeline stage differ."""
+    if label:
+        label.packages.update(*(rank.packages for rank in ranks))
     counts = collections.Counter(entry for rank in ranks for entry in rank.own)
     own: list[Any] = sorted(counts)
     if any(count % tensor_ranks for count in counts.values()):
@@ -83,8 +97,8 @@ def unknown_code(error: Exception) -> str:
     return unknown(Unknown.CODE)
 
 
-def describe_classes(classes: Iterable[type], sources: Sources | None = None) -> frozenset[str]:
-    sources, names = sources or Sources(LIBRARIES), set()
+def describe_classes(classes: Iterable[type], sources: Sources) -> frozenset[str]:
+    names = set()
     for cls in {base for each in classes for base in each.__mro__}:
         if sources.omits(cls.__module__):
             continue
@@ -108,17 +122,19 @@ def describe_additions(modules: Mapping[str, Any], sources: Sources) -> frozense
     return frozenset(found)
 
 
-def _describe_libraries(classes: Collection[type]) -> frozenset[str]:
+def _describe_libraries(used_modules: Iterable[str]) -> list[Package]:
     """Of their thousands of models' files, only those that this model uses."""
-    names = {base.__module__ for each in classes for base in each.__mro__}
     folders = set()
-    for package, *below in (name.split(".") for name in {*names, "transformers"}):
-        if package in MODEL_LIBRARIES and package in sys.modules:
-            root = Path(sys.modules[package].__path__[0])
-            folders.add(root)
-            if below[:1] == ["models"]:
-                folders.add(root.joinpath(*below).parent)
-    return frozenset(of_folder(each, without="models") for each in folders)
+    for package, *below in (name.split(".") for name in used_modules):
+        if package not in MODEL_LIBRARIES or not is_library(package, LIBRARIES):
+            continue
+        if (spec := spec_of(package)) and spec.submodule_search_locations:
+            root = Path(spec.submodule_search_locations[0])
+            folders.add((package, root))
+            if len(below) > 1 and below[0] == "models":
+                model = root / "models" / below[1]  # In timm, a model is a single file.
+                folders.add((package, model if model.is_dir() else model.parent))
+    return [Package(name, version_of(name), of_folder(each, "models")) for name, each in folders]
 
 
 class _Values:
@@ -188,7 +204,8 @@ class _Values:
             methods = [each for _, each in fields if isinstance(each, FunctionType)]
             sources = sorted(describe_classes([value], self._sources))
             return [*found, sources, self.describe([plain, methods, value.__bases__])]
-        if self._sources.omits(value.__globals__.get("__name__", "")):
+        namespace = value.__globals__
+        if self._sources.omits(namespace.get("__name__", ""), namespace.get("__file__")):
             return [*found, self.describe(getattr(value, "__wrapped__", None))]
         if value.__globals__.get("__file__"):  # Generated code has none.
             found.append(self._sources.of_module(value.__globals__))

@@ -7,34 +7,48 @@ where they are, or on what else the process has imported.
 from __future__ import annotations
 
 import ast
-import contextlib
+import collections
 import hashlib
-import importlib.metadata
-import importlib.util
 import inspect
+import os
 import sys
-from collections.abc import Collection, Iterator, Mapping
+import time
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import CodeType
 from typing import Any
 
 from .._client.errors import Error
+from .label import Package
+from .libraries import ENGINES, is_library, spec_of, version_of
 from .model import digest
 
 # transformers copies a model's own files into this package, beside those of other models.
 _REMOTE_CODE = "transformers_modules"
+# These count by their files alone. They can import dozens of packages that a model does not use.
+_FRAMEWORKS = (*ENGINES, "compressed_tensors", "peft")
+# These change no result, and often only some hosts have them.
+_TELEMETRY = ("opentelemetry", "sentry_sdk")
+# In packages, the search for imports ends after about half a second of parsing.
+_MAX_PARSED_BYTES = 2 << 20
+# An engine has thousands of files, which a start reads from a cold disk or over a network.
+_READ_THREADS = 16
+_FILES_PER_TASK = 64
 
 
 class Sources:
     """It reads each module once, and leaves out `libraries` and Python's own modules."""
 
     def __init__(self, libraries: Collection[str]) -> None:
-        self._omitted = {*libraries, *sys.stdlib_module_names}
-        self._packages: dict[str, str] = {}
+        self._libraries = libraries
+        self.packages: dict[str, Package] = {}  # those that it has read
+        self.imported_libraries: set[str] = set()  # the modules that it has left out
         self._modules: dict[str, str] = {}
+        self._imports: dict[bytes, list[tuple[int, str]]] = {}  # by the hash of a file
 
-    def omits(self, module_name: str) -> bool:
-        return module_name in self._omitted or module_name.partition(".")[0] in self._omitted
+    def omits(self, module_name: str, file: str | None = None) -> bool:
+        return is_library(module_name, self._libraries, file)
 
     def of_module(self, namespace: Mapping[str, Any]) -> str:
         """Takes its globals. The bytecode shows if the file has changed since the import."""
@@ -43,51 +57,150 @@ class Sources:
             raise Error(f"the module {namespace['__name__']} has no source file")
         if (path := namespace["__file__"]) not in self._modules:
             if package != _REMOTE_CODE and hasattr(sys.modules.get(package), "__path__"):
-                files = self._of_package(package)
+                files = self._of_package_with_imports(package, [Path(path)])
             else:
-                files = self._with_imports(Path(path))
+                files = digest(self._with_imports([Path(path)]))
             self._modules[path] = digest([files, sorted(map(bytecode, _defined_in(namespace)))])
         return self._modules[path]
 
-    def _of_package(self, name: str) -> str:
-        if name not in self._packages:
-            spec = importlib.util.find_spec(name)
+    def of_import(self, module: str) -> Package | None:
+        """By its files alone, whether or not it has been imported. None if it does not exist."""
+        package = module.partition(".")[0]
+        if (spec := spec_of(package)) and spec.submodule_search_locations:
+            files = self._of_package_with_imports(package, _files_of(module))
+        elif file := getattr(sys.modules.get(package), "__file__", spec and spec.origin):
+            files = digest([version_of(package), self._with_imports([Path(file)])])
+        else:
+            return None
+        return Package(package, version_of(package), files)
+
+    def _of_package(self, name: str) -> Package:
+        """The version stands for compiled code."""
+        if name not in self.packages:
+            spec, version = spec_of(name), version_of(name)
             roots = spec.submodule_search_locations if spec else None
-            self._packages[name] = digest(
-                [_version(name), [of_folder(Path(r)) for r in roots or ()]]
-            )
-        return self._packages[name]
+            files = digest([version, [of_folder(root) for root in roots or ()]])
+            self.packages[name] = Package(name, version, files)
+        return self.packages[name]
 
-    def _with_imports(self, first: Path) -> str:
-        """An installed package that it only imports counts with its version."""
-        files, found = [first], []
-        for path in files:
+    def _of_package_with_imports(self, name: str, files: Sequence[Path]) -> str:
+        own = self._of_package(name).digest
+        if name not in _FRAMEWORKS and (others := self._with_imports(files, name)):
+            return digest([own, others])
+        return own
+
+    def _with_imports(self, first: Sequence[Path], own_package: str = "") -> list[str]:
+        """Digests of these files and of what they import, apart from `own_package`.
+
+        It follows imports through that package and through all code that no distribution has
+        installed. Any other package counts as a whole, but without what it imports in turn.
+        """
+        pending = collections.deque((path, own_package) for path in first)
+        seen, found, parsed_bytes = set(first), [], 0
+        while pending:
+            path, home = pending.popleft()  # `home` is empty outside a package.
+            if home and parsed_bytes > _MAX_PARSED_BYTES:
+                continue
             source = path.read_bytes()
-            found.append(hashlib.sha256(source).hexdigest())
-            for level, name in _imports_in(source) if path.suffix == ".py" else ():
-                package = name.partition(".")[0]
+            if home:
+                parsed_bytes += len(source)
+            else:
+                found.append(hashlib.sha256(source).hexdigest())
+            for level, name in self._imports_of(source) if path.suffix == ".py" else ():
                 if level:
-                    base = path.parents[level - 1].joinpath(*name.split("."))
-                    others = [base.parent / f"{base.name}.py", base / "__init__.py"]
-                    files += [each for each in others if each.is_file() and each not in files]
-                elif self.omits(package) or not (spec := _spec_of(package)):
-                    continue
-                elif _is_installed(spec):
-                    found.append(_version(package))
-                elif spec.submodule_search_locations:
-                    found.append(self._of_package(package))
-                elif spec.has_location and Path(str(spec.origin)) not in files:
-                    files.append(Path(str(spec.origin)))
-        return digest(found)
+                    others = _files_at(path.parents[level - 1].joinpath(*name.split(".")))
+                    other_home = home
+                else:
+                    others, other_home = self._follow(name, own_package, found)
+                pending += [(each, other_home) for each in others if each not in seen]
+                seen.update(others)
+        return found
+
+    def _follow(self, module: str, own_package: str, found: list[str]) -> tuple[list[Path], str]:
+        """Adds what the module counts with. Returns the files to search next, and their package."""
+        package = module.partition(".")[0]
+        if package == own_package:
+            return _files_of(module), package
+        if self.omits(module):
+            self.imported_libraries.add(module)
+            return [], ""
+        if package in ("__main__", *_TELEMETRY) or not (spec := spec_of(package)):
+            return [], ""
+        if spec.submodule_search_locations:
+            described = self._of_package(package)
+            if described.digest not in found:
+                found.append(described.digest)
+            if described.version or package in _FRAMEWORKS:
+                return [], ""
+            return _files_of(module), package
+        if not spec.has_location:
+            return [], ""
+        if (version := version_of(package)) and f"{package} {version}" not in found:
+            found.append(f"{package} {version}")
+        return [Path(str(spec.origin))], ""
+
+    def _imports_of(self, source: bytes) -> list[tuple[int, str]]:
+        if (key := hashlib.sha256(source).digest()) not in self._imports:
+            try:
+                self._imports[key] = list(_imports_in(source))
+            except SyntaxError:  # It is for another Python, so this one does not run it.
+                self._imports[key] = []
+        return self._imports[key]
 
 
-def of_folder(folder: Path, without: str = "") -> str:
-    """Of the Python files below it, except for its subfolder `without` and editors' hidden ones."""
-    tops = [each for each in folder.iterdir() if each.name != without]
-    files = sorted(file.relative_to(folder) for top in tops for file in [top, *top.rglob("*.py")])
-    files = [each for each in files if each.suffix == ".py" and "/." not in f"/{each}"]
-    hashes = [hashlib.sha256((folder / each).read_bytes()).hexdigest() for each in files]
-    return digest([list(map(str, files)), hashes])
+def _files_of(module: str) -> list[Path]:
+    """Those that its import runs. The module is a package, or part of one."""
+    package, *below = module.split(".")
+    spec = spec_of(package)
+    found = []
+    for root in (spec.submodule_search_locations if spec else None) or ():
+        for depth in range(len(below) + 1):
+            found += _files_at(Path(root, *below[:depth]))
+    return found
+
+
+def _files_at(base: Path) -> list[Path]:
+    files = [base.parent / f"{base.name}.py", base / "__init__.py"]
+    return [each for each in files if each.is_file()]
+
+
+def of_folder(folder: str | Path, without: str = "", loaded_before_ns: int | None = None) -> str:
+    """Of the Python files below it, except for its entry `without` and editors' hidden ones.
+
+    It raises if one has been written since `loaded_before_ns`. The change time would also move
+    when an installer links the file into another environment.
+    """
+
+    def hash_files(names: list[str]) -> list[str]:
+        hashes = []
+        for name in names:
+            with open(os.path.join(folder, name), "rb", buffering=0) as file:
+                hashes.append(hashlib.sha256(file.readall()).hexdigest())
+                written_ns = os.fstat(file.fileno()).st_mtime_ns
+            if loaded_before_ns and loaded_before_ns <= written_ns <= time.time_ns():
+                raise Error(f"{file.name!r} has changed while the engine was starting")
+        return hashes
+
+    names = list(_python_files(os.path.realpath(folder), without, ()))
+    tasks = [names[i : i + _FILES_PER_TASK] for i in range(0, len(names), _FILES_PER_TASK)]
+    with ThreadPoolExecutor(_READ_THREADS) as pool:
+        return digest([names, [each for hashes in pool.map(hash_files, tasks) for each in hashes]])
+
+
+def _python_files(folder: str, without: str, parents: tuple[str, ...]) -> Iterator[str]:
+    """Their relative names, in order. All paths are real ones, so that a loop of links shows."""
+    with os.scandir(folder) as listing:
+        entries = sorted(listing, key=lambda entry: entry.name)
+    parents = (*parents, folder)
+    for entry in entries:
+        if entry.name.startswith(".") or entry.name in (without, "__pycache__"):
+            continue
+        if entry.is_dir():
+            inner = os.path.realpath(entry.path) if entry.is_symlink() else entry.path
+            if inner not in parents and os.access(inner, os.X_OK):  # Else no import gets in.
+                yield from (f"{entry.name}/{name}" for name in _python_files(inner, "", parents))
+        elif entry.name.endswith(".py") and entry.is_file():
+            yield entry.name
 
 
 def bytecode(code: CodeType) -> str:
@@ -117,28 +230,12 @@ def _defined_in(namespace: Mapping[str, Any]) -> Iterator[CodeType]:
 
 def _imports_in(source: bytes) -> Iterator[tuple[int, str]]:
     """The number of leading dots and the name of each module, also within functions."""
-    for node in ast.walk(ast.parse(source)):
+    nodes: collections.deque[ast.AST] = collections.deque([ast.parse(source)])
+    while nodes:
+        node = nodes.popleft()
+        nodes += (each for each in ast.iter_child_nodes(node) if not isinstance(each, ast.expr))
         if isinstance(node, ast.Import):
             yield from ((0, each.name) for each in node.names)
         elif isinstance(node, ast.ImportFrom):
             yield node.level, node.module or ""
-            if node.level:
-                yield from ((node.level, f"{node.module or ''}.{each.name}") for each in node.names)
-
-
-def _spec_of(package: str) -> Any:
-    with contextlib.suppress(ValueError):  # It was not loaded from a file.
-        return importlib.util.find_spec(package)
-    return None
-
-
-def _is_installed(spec: Any) -> bool:
-    path = next(iter(spec.submodule_search_locations or ()), spec.origin or "")
-    return not {"site-packages", "dist-packages"}.isdisjoint(Path(path).parts)
-
-
-def _version(package: str) -> str:
-    """It stands for compiled code too."""
-    with contextlib.suppress(importlib.metadata.PackageNotFoundError):
-        return importlib.metadata.version(package)
-    return ""
+            yield from ((node.level, f"{node.module or ''}.{each.name}") for each in node.names)

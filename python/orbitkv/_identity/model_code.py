@@ -7,6 +7,8 @@ from typing import Any, NamedTuple
 
 from torch.nn.modules import module as torch_module
 
+from .libraries import is_library
+
 _MAX_WRAPPERS = 16
 
 
@@ -40,7 +42,7 @@ def foreign_code(modules: Mapping[str, Any], libraries: Collection[str]) -> list
         found += [Addition(f"hook {n} {place}", hook, layer) for n, hook in enumerate(hooks)]
     for each in classes:
         forward = getattr(each, "forward", torch_module.Module.forward)  # TorchScript has none.
-        if not is_from(forward, {*libraries, *_packages_of(each)}):
+        if not is_from(forward, libraries, _packages_of(each)):
             found.append(Addition(f"forward of {each.__qualname__}", forward))
     return found
 
@@ -50,18 +52,24 @@ def _is_own_forward(module: Any, forward: Any, libraries: Collection[str]) -> bo
     own = {id(module), id(getattr(module, "_orig_mod", module))}  # torch.compile(module)
     if any(id(getattr(each, "__self__", module)) not in own for each in layers_of(forward)):
         return False
-    return is_from(forward, {*libraries, *_packages_of(type(module))})
+    return is_from(forward, libraries, _packages_of(type(module)))
 
 
 def _packages_of(cls: type) -> set[str]:
     return {each.__module__.partition(".")[0] for each in cls.__mro__[:-1]}
 
 
-def is_from(function: object, packages: Collection[str]) -> bool:
+def is_from(function: object, libraries: Collection[str], own: Collection[str] = ()) -> bool:
     """functools.wraps() copies `__module__`, so a function's globals say where it is from."""
     for each in layers_of(function):
-        name = getattr(each, "__globals__", {}).get("__name__") or type(each).__module__
-        if name not in ("functools", *packages) and name.partition(".")[0] not in packages:
+        namespace = getattr(each, "__globals__", {})
+        name = namespace.get("__name__") or type(each).__module__
+        package = name.partition(".")[0]
+        if package in own:
+            continue
+        if package not in ("functools", *libraries) and name not in libraries:
+            return False
+        if not is_library(name, libraries, namespace.get("__file__")):
             return False
     return True
 

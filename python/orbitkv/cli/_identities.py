@@ -17,7 +17,11 @@ _DIGEST = re.compile("[0-9a-f]{32}")
 # These differ between the ranks or the groups of layers of one engine.
 _OF_ONE_PART = ("part", "layers", "pool")
 _RANK_AND_COUNT = ("tensor_rank", "pipeline_rank", "context_rank")
+_OF_CODE = ("code", "libraries", "packages")
 _NAMES = {
+    "code": "the model's own code or hooks",
+    "libraries": "the files of transformers or timm",
+    "packages": "the engine's files, plug-ins or worker class",
     "share": "orbitkv.share",
     "scope": "orbitkv.cache_scope",
     "ranks": "parallelism, kernel, device or model configuration",
@@ -33,6 +37,7 @@ class _Engine(NamedTuple):
     settings: dict[str, str]
     model: str
     files: dict[str, str]  # a digest of each weight file, if it has reported them
+    packages: dict[str, tuple[str, str]]  # likewise, the version and a digest of each
 
 
 class Comparison(NamedTuple):
@@ -64,7 +69,7 @@ def _other_settings(engines: list[_Engine]) -> Iterator[str]:
             known.append(engine)
     for first, *others in kinds.values():
         for other in others:
-            what = _compare(first.settings, other.settings)
+            what = _compare(first.settings, other.settings, _other_packages(first, other))
             yield f"{first.name} and {other.name} have the same weights, but differ in {what}"
 
 
@@ -100,10 +105,12 @@ def _engines(rows: list[dict[str, Any]]) -> list[_Engine]:
             details = json.loads(row.get("details", "{}"))
             listed = details.get("files", {})
             files = {name: str(contents) for name, contents in listed.items()}
+            listed = details.get("packages", {})
+            packages = {name: (str(version), str(code)) for name, (version, code) in listed.items()}
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
             continue  # The identity is not an adapter's.
         name = f"{row['id']} on {row['node_id']}"
-        engines.append(_Engine(name, settings, row.get("model", ""), files))
+        engines.append(_Engine(name, settings, row.get("model", ""), files, packages))
     return engines
 
 
@@ -118,7 +125,29 @@ def _settings(identity: dict[str, Any]) -> dict[str, str]:
     return {name: str(value) for name, value in entries.items() if name not in _OF_ONE_PART}
 
 
-def _compare(first: dict[str, str], second: dict[str, str]) -> str:
+def _other_packages(first: _Engine, second: _Engine) -> list[str]:
+    """Empty unless both have reported their packages."""
+    if not first.packages or not second.packages:
+        return []
+    found = []
+    for name in sorted({*first.packages, *second.packages}):
+        left, right = first.packages.get(name), second.packages.get(name)
+        if left == right:
+            continue
+        if left and right and left[0] == right[0]:
+            found.append(f"{name} (both {_version(left)}, but with other files)")
+        else:
+            found.append(f"{name} ({_version(left)} and {_version(right)})")
+    return found[:_MAX_FILES]
+
+
+def _version(package: tuple[str, str] | None) -> str:
+    if package is None:
+        return "not used"
+    return repr(package[0]) if package[0] else "without a version"
+
+
+def _compare(first: dict[str, str], second: dict[str, str], packages: list[str]) -> str:
     names = [name for name in {**first, **second} if first.get(name) != second.get(name)]
     advice = ""
     # Other modes and other engines have other entries, so those say nothing more.
@@ -128,7 +157,11 @@ def _compare(first: dict[str, str], second: dict[str, str]) -> str:
         names, advice = ["engine"], " (orbitkv.share 'engines' allows that)"
     elif {"ranks", "tensor_rank", "pipeline_rank"} & set(names):
         advice = " (orbitkv.share 'ranks' allows differing parallelism)"
-    return ", ".join(_with_values(name, first, second) for name in names) + advice
+    names.sort(key=lambda name: name in _OF_CODE)
+    parts = [_with_values(name, first, second) for name in names]
+    if packages and set(_OF_CODE) & set(names):
+        parts[-1] += f": {', '.join(packages)}"
+    return ", ".join(parts) + advice
 
 
 def _with_values(name: str, *engines: dict[str, str]) -> str:

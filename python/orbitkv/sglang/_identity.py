@@ -22,6 +22,7 @@ from .._adapter.options import Options
 from .._client.errors import Error
 from .._identity.checkpoints import other_checkpoint
 from .._identity.code_identity import describe_code, identity_of_ranks
+from .._identity.engine_code import describe_engine, identity_of_engine, plugins_in
 from .._identity.label import Label
 from .._identity.model import (
     digest,
@@ -78,13 +79,27 @@ def engine_identity(
     }
     if changed := _changed_settings(files, known={}):
         identity["settings"] = changed
-    return identity | _code()
+    return identity | _code(options.label, loaded_after_ns)
 
 
-def _code() -> dict[str, str]:
+def _code(label: Label, loaded_after_ns: int | None) -> dict[str, str]:
     models = WEIGHTS.scheduler.target_models() if WEIGHTS.scheduler else []
     is_built_in = not any(type(each).__module__.endswith(".transformers") for each in models)
-    return identity_of_ranks([describe_code(models, is_built_in)], 1)
+    of_model = identity_of_ranks([describe_code(models, is_built_in)], 1, label)
+    version = importlib.metadata.version("sglang")
+    packages = describe_engine("sglang", version, _plugins(), loaded_after_ns)
+    return of_model | identity_of_engine([packages], label)
+
+
+def _plugins() -> list[str]:
+    """SGLANG_PLATFORM selects a platform whether or not SGLANG_PLUGINS allows it."""
+    allowed = None
+    if names := os.environ.get("SGLANG_PLUGINS"):
+        allowed = [name.strip() for name in names.split(",")]
+    platforms = allowed
+    if selected := os.environ.get("SGLANG_PLATFORM"):
+        platforms = [selected]
+    return plugins_in("sglang.srt.plugins", allowed) + plugins_in("sglang.srt.platforms", platforms)
 
 
 def settings_with_pools(identity: dict[str, Any], loaded_after_ns: int | None) -> dict[str, str]:
@@ -128,7 +143,8 @@ def loaded_files(identity: dict[str, Any]) -> list[object]:
     """The entries that name files. A rank's pages depend on those of all ranks."""
     settings = identity.get("settings", {})
     named = {name: value for name, value in settings.items() if name in ARGUMENTS.paths}
-    return [identity["weights"], identity["quantization"], named, identity.get("code")]
+    code = [identity.get(name) for name in ("code", "libraries", "packages")]
+    return [identity["weights"], identity["quantization"], named, *code]
 
 
 def _layout(pool: Any) -> list[object]:

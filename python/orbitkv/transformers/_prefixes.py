@@ -17,6 +17,7 @@ from .._adapter.options import Options
 from .._client.buffers import integer
 from .._client.cache import Cache
 from .._client.errors import Error, InvalidArgumentError, RateLimitedLog
+from .._identity.engine_code import describe_engine, identity_of_engine
 from .._identity.model import digest, with_fingerprint
 from .._portable.format import (
     BLOCK_TOKENS,
@@ -113,6 +114,8 @@ class PrefixCache:
         }
         if state.code:
             identity["code"] = state.code
+        packages = describe_engine("transformers", transformers.__version__)
+        identity |= identity_of_engine([packages], options.label)
         namespace = options.label.open(self._cache, json.dumps(identity), block_bytes)
         return Blocks(self._cache, namespace, self._shape, self._dtype)
 

@@ -12,7 +12,9 @@ import torch
 from transformers import PreTrainedModel
 from transformers.cache_utils import DynamicCache
 
-from .._identity.code_identity import describe_classes, unknown_code
+from .._identity.code_identity import LIBRARIES, describe_classes, unknown_code
+from .._identity.code_sources import Sources
+from .._identity.libraries import ENGINES
 from .._identity.model import digest, portable, portable_config
 from .._identity.model_code import Addition, foreign_code, layers_of
 from .._identity.weight_checksum import state_dict_checksum, tensor_checksums
@@ -113,7 +115,9 @@ class ModelWatch:
         classes = frozenset([*map(type, modules.values()), *kernels.values()])
         if (key := (classes, *kernels.items())) not in self._codes:
             try:
-                found = sorted(describe_classes(classes))
+                # The identity covers transformers as the engine, but no other engine, nor timm.
+                sources = Sources(LIBRARIES - {*ENGINES, "timm"})
+                found = sorted(describe_classes(classes, sources))
             except Exception as error:  # It reads modules and files of any kind.
                 found = [unknown_code(error)]
             found += [f"{place} {cls.__qualname__}" for place, cls in kernels.items()]

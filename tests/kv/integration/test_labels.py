@@ -8,7 +8,7 @@ from test_cli import run, warnings
 from test_drop import namespaces
 
 import orbitkv
-from orbitkv._identity.label import Label
+from orbitkv._identity.label import Label, Package
 from orbitkv._identity.model import model_digest
 
 MODEL = 'org/"modèle"\\\x1b[2J'
@@ -81,6 +81,33 @@ def test_the_doctor_names_the_files_that_differ(kv, manager, tmp_path, model, ch
         assert expected in found["engines"]
     else:
         assert found["engines"] is None
+
+
+@pytest.mark.parametrize(
+    ("entry", "packages", "expected"),
+    [
+        ("libraries", [("transformers", "5.27.1", "a")], ": transformers ('5.19.0' and '5.27.1')"),
+        (
+            "libraries",
+            [("transformers", "5.19.0", "b")],
+            ": transformers (both '5.19.0', but with other files)",
+        ),
+        (
+            "packages",
+            [("transformers", "5.19.0", "a"), ("tuning:register", "2.0", "c")],
+            "plug-ins or worker class: tuning:register (not used and '2.0')",
+        ),
+    ],
+)
+def test_the_doctor_names_the_packages_that_differ(kv, manager, entry, packages, expected):
+    common = {"engine": "vllm", "weights": "equal", "libraries": "0" * 32}
+    for own, changes in ([("transformers", "5.19.0", "a")], {}), (packages, {entry: "1" * 32}):
+        label = Label("model", packages={Package(*each) for each in [("vllm", "1", "d"), *own]})
+        kv.enter_context(label.open(manager.connect(), json.dumps(common | changes), 8))
+    found = warnings(manager)["engines"]
+    versions = expected.partition("(")[2].rstrip(")").split(" and ")
+    assert expected.partition("(")[0] in found and "vllm (" not in found
+    assert all(each in found for each in versions)
 
 
 def test_the_connections_of_one_vllm_count_as_one_engine(manager):

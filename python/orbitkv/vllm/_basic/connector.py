@@ -12,10 +12,12 @@ from vllm.distributed.kv_transfer.kv_connector.v1.base import KVConnectorBase_V1
 
 from ..._adapter.modes import Mode
 from ..._client.errors import Error
+from ..._identity.engine_code import identity_of_engine
 from ..._identity.model import digest, portable, portable_config
 from .._common.metrics import Recorder, Stats
 from .._common.options import ConnectorOptions
 from .._start.changed_settings import changed_settings
+from .._start.packages import packages_of
 from .._start.weight_sources import weight_sources
 from . import off
 from .checks import check_settings, layer_specs
@@ -134,6 +136,7 @@ class OrbitKVConnector(off.Idle):
             changed_settings(config, ["remote_code", "unseen"]),
             [rank.description for rank in ranks],
         ]
+        entries += identity_of_engine([packages_of(config)], options.label).values()
         return f"vllm-basic:{digest(entries)}"
 
     def _check_for_reset(self) -> None:

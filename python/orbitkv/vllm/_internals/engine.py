@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 from ..._adapter.frames import from_caller, outermost_call
 from ..._adapter.store import KEEPS_BLOCKS
 from ..._identity.code_identity import identity_of_ranks
+from ..._identity.label import Label
 from ..._identity.model_edits import Writer
 from ..._identity.weight_checksum import loaded_checksum
 from ..._identity.weights import Checksums, Weights
@@ -139,10 +140,10 @@ class Engine:
             self._loaded_weights[quantized, all_experts] = found
         return self._loaded_weights[quantized, all_experts]
 
-    def code(self, is_built_in: bool) -> dict[str, str]:
+    def code(self, is_built_in: bool, label: Label) -> dict[str, str]:
         """The entries of the identity for the code of the models, at the start."""
         tensor_ranks = self._core.vllm_config.parallel_config.tensor_parallel_size
-        return identity_of_ranks(self.ask_workers(edits.code, is_built_in), tensor_ranks)
+        return identity_of_ranks(self.ask_workers(edits.code, is_built_in), tensor_ranks, label)
 
     @functools.cached_property
     def repositories(self) -> list[Repository]:

@@ -9,6 +9,8 @@ import importlib.metadata
 from typing import TYPE_CHECKING, Any
 
 from ..._adapter.options import Options
+from ..._identity.engine_code import identity_of_engine
+from ..._identity.label import Package
 from ..._identity.model import (
     digest,
     fields_of,
@@ -17,11 +19,14 @@ from ..._identity.model import (
 )
 from .._internals.release import has_lora_embeddings, is_full_attention, layer_specs, manager_config
 from .changed_settings import changed_settings, named_files
+from .packages import packages_of
 from .settings import DRAFT_FREE_METHODS, SPECS, spec_fields
 from .weight_sources import has_separate_draft, is_built_in, weight_sources
 
 if TYPE_CHECKING:
     from .._internals.engine import Engine, Repository
+
+_LOCAL = ("uni", "mp", "external_launcher")
 
 
 def model_identity(
@@ -57,8 +62,16 @@ def model_identity(
     if settings := changed_settings(vllm_config, [kind for kind, on in conditions.items() if on]):
         identity["settings"] = settings
     if engine:
-        identity.update(engine.code(is_built_in(vllm_config)))
-    return identity
+        identity.update(engine.code(is_built_in(vllm_config), options.label))
+    processes = [packages_of(vllm_config)]
+    # Other workers are children of this process, and have its files.
+    if engine and (parallel.nnodes > 1 or parallel.distributed_executor_backend not in _LOCAL):
+        processes += engine.ask_workers(_packages_in_worker)
+    return identity | identity_of_engine(processes, options.label)
+
+
+def _packages_in_worker(worker: Any) -> frozenset[Package]:
+    return packages_of(worker.vllm_config)
 
 
 def has_recurrent_state(model: Any) -> bool:

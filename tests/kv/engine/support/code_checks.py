@@ -1,11 +1,13 @@
 """Checks of the description of a model's code. The argument is an empty folder."""
 
+import contextlib
 import functools
 import importlib
 import os
 import shutil
 import sys
 import threading
+import time
 import types
 import weakref
 from pathlib import Path
@@ -13,7 +15,10 @@ from unittest import mock
 
 import torch
 
-from orbitkv._identity.code_identity import Code, describe_code, identity_of_ranks
+from orbitkv._identity.code_identity import LIBRARIES, Code, describe_code, identity_of_ranks
+from orbitkv._identity.engine_code import describe_engine, identity_of_engine, plugins_in
+from orbitkv._identity.label import Label
+from orbitkv._identity.libraries import is_library
 from orbitkv._identity.model_edits import ModelEdits, Writer
 from orbitkv._identity.model_parts import Parts
 
@@ -39,14 +44,29 @@ def identity(model, is_built_in=True):
     return identity_of_ranks([describe_code([model], is_built_in)], 1)
 
 
-def installed(files, name):
-    """The identity of the Layer in that module, as a new process finds it in a new folder."""
-    folder = FOLDER / os.urandom(4).hex()
+@contextlib.contextmanager
+def on_path(files):
+    """A new folder with these files, as a new process finds it."""
+    folder = FOLDER / os.urandom(4).hex() / "site-packages"
     for path, source in files.items():
         (folder / path).parent.mkdir(parents=True, exist_ok=True)
         (folder / path).write_text(source)
     with mock.patch.object(sys, "path", [str(folder), *sys.path]), mock.patch.dict(sys.modules):
+        for path in files:
+            sys.modules.pop(path.partition("/")[0].removesuffix(".py"), None)
+        yield folder
+
+
+def installed(files, name):
+    """The identity of the Layer in that module."""
+    with on_path(files):
         return identity(importlib.import_module(name).Layer())
+
+
+def distribution(name, version, package):
+    info = f"{name.replace('-', '_')}-{version}.dist-info"
+    metadata = f"Name: {name}\nVersion: {version}\n"
+    return {f"{info}/METADATA": metadata, f"{info}/RECORD": f"{package}/__init__.py,,\n"}
 
 
 def check_sources():
@@ -66,6 +86,97 @@ def check_sources():
     for each in module, package, subclass:
         assert each(1) == each(1) != each(2)
     assert package(1) == package(1, "own/.ipynb_checkpoints/layer.py", "own/deep/.#other.py")
+
+
+def check_helpers():
+    """Neither its name nor the way in which it is installed hides a helper's code."""
+
+    def local(name, factor):
+        return installed({"own.py": LAYER.format(name), f"{name}.py": f"FACTOR = {factor}"}, "own")
+
+    for name in "kernels", "timm", "torchvision", "sglang", "vllm", "sched":
+        assert local(name, 1) == local(name, 1) != local(name, 2), name
+
+    def packaged(user, name, provider, version, factor):
+        files = {user: LAYER.format(name), f"{name}/__init__.py": f"FACTOR = {factor}"}
+        files |= distribution(provider, version, name)
+        return installed(files, user.removesuffix(".py").replace("/", "."))
+
+    for user in "own.py", "own/layer.py":
+        for names in ("fla", "fla-core"), ("kernels", "kernels"):
+            first = packaged(user, *names, "1.0", 1)
+            assert packaged(user, *names, "1.0", 1) == first
+            assert packaged(user, *names, "1.0", 2) != first, "a patch"
+            assert packaged(user, *names, "1.1", 1) != first, "other compiled code"
+
+    def indirect(factor):
+        files = {"own.py": LAYER.format("steps"), "steps/__init__.py": "from .first import *"}
+        files |= {"steps/first.py": "from other import FACTOR", "other.py": f"FACTOR = {factor}"}
+        return installed(files, "own")
+
+    assert indirect(1) == indirect(1) != indirect(2)
+    traced = {"own.py": LAYER.format("sentry_sdk")}
+    assert installed(traced, "own") == installed(traced | {"sentry_sdk/__init__.py": ""}, "own")
+
+
+def check_a_librarys_name_exempts_no_hook_and_no_layer():
+    def hooked(name, factor, others):
+        with on_path({f"{name}.py": f"def hook(_, __, out): return out * {factor}", **others}):
+            model = layers()
+            model[0].register_forward_hook(importlib.import_module(name).hook)
+            return identity(model)
+
+    for name in "kernels", "timm", "sglang":
+        for others in {}, distribution(name, "1.0", name):
+            assert hooked(name, 1, others) == hooked(name, 1, others) != hooked(name, 2, others)
+    sources = [{"kernels.py": LAYER.format(each)} for each in ("math", "cmath")]
+    assert installed(sources[0], "kernels") != installed(sources[1], "kernels")
+    for name in "kernels.layer", "torchvision", "typing_extensions", "json.decoder", "math", "sys":
+        assert is_library(name, LIBRARIES), name
+    assert is_library("compressed_tensors", ["compressed_tensors"])
+
+
+def check_engines():
+    engine = {"motor/__init__.py": "", "motor/layers/norm.py": "EPSILON = 1"}
+    plugin = {"tuning/__init__.py": "from other import FACTOR", "other.py": "FACTOR = 1"}
+    plugin |= distribution("motor-tuning", "1.0", "tuning")
+    plugin["motor_tuning-1.0.dist-info/entry_points.txt"] = (
+        "[motor.plugins]\ntuning = tuning:register\nours = orbitkv.sglang:install"
+    )
+
+    def packages(files, allowed=None, since_ns=None):
+        with on_path(engine | files):
+            importlib.import_module("motor")
+            return describe_engine("motor", "1", plugins_in("motor.plugins", allowed), since_ns)
+
+    def entries(*processes):
+        return identity_of_engine(processes, Label())
+
+    plain, patched = packages({}), packages({"motor/layers/norm.py": "EPSILON = 2"})
+    assert packages({"motor/_version.py": "commit", "motor/__pycache__/norm.pyc": ""}) == plain
+    assert packages(plugin, allowed=["ours"]) == plain
+    assert packages(plugin) == packages(plugin)
+    distinct = [
+        entries(plain),
+        entries(patched),
+        entries(plain, patched),
+        entries(patched, plain),
+        entries(packages(plugin)),
+        entries(packages(plugin | {"tuning/patches.py": ""})),
+        entries(packages(plugin | {"other.py": "FACTOR = 2"})),
+    ]
+    assert len({each["packages"] for each in distinct}) == len(distinct)
+    assert entries(plain, plain) == entries(plain)
+
+    with on_path({"motor/__init__.py": "", "elsewhere/norm.py": "EPSILON = 1"}) as folder:
+        (folder / "motor/layers").symlink_to(folder / "elsewhere")
+        (folder / "elsewhere/loop").symlink_to(folder / "motor")
+        importlib.import_module("motor")
+        assert describe_engine("motor", "1") == plain
+
+    started_ns = time.time_ns() - 10**9
+    assert packages({}, since_ns=started_ns) != packages({}, since_ns=started_ns)
+    assert packages({}, since_ns=time.time_ns() + 60 * 10**9) == plain
 
 
 def check_compilation():
@@ -99,17 +210,18 @@ def check_files_that_change_after_the_import():
 
 
 def check_transformers():
-    """A built-in model may have an encoder of transformers, and keeps its identity."""
+    """A built-in model may have an encoder of transformers."""
     import transformers
     from transformers.models.llama.modeling_llama import LlamaAttention
 
     model = LlamaAttention(transformers.LlamaConfig(hidden_size=32), 0)
     root = Path(transformers.__path__[0])
-    assert identity(model) == {}
     original, copy = identity(model, is_built_in=False), FOLDER / "transformers"
+    assert identity(model) == original != {}
     shutil.copytree(root, copy, ignore=shutil.ignore_patterns("models", "__pycache__"))
     shutil.copytree(root / "models/llama", copy / "models/llama")
-    with mock.patch.object(sys.modules["transformers"], "__path__", [str(copy)]):
+    spec = sys.modules["transformers"].__spec__
+    with mock.patch.object(spec, "submodule_search_locations", [str(copy)]):
         found = [identity(model, is_built_in=False)]
         for name in "modeling_rope_utils.py", "models/llama/modeling_llama.py":
             (copy / name).write_text("patched")
@@ -254,6 +366,9 @@ def check_ranks():
 
 
 check_sources()
+check_helpers()
+check_a_librarys_name_exempts_no_hook_and_no_layer()
+check_engines()
 check_compilation()
 check_files_that_change_after_the_import()
 check_transformers()

@@ -37,6 +37,10 @@ def install():
     import vllm
     from vllm.model_executor.custom_op import CustomOp
 
+    from orbitkv._identity.code_identity import LIBRARIES
+
+    # These two plug-ins stand in for vLLM's own kernels, so engines keep the published identity.
+    LIBRARIES.update([__name__, cpu_older.__name__])
     CustomOp.dispatch_forward = lambda self, *args, **kwargs: self.forward_native
     older = vllm.__version__ < "0.35"
     try:

@@ -75,6 +75,17 @@ with mock.patch.dict(ARGUMENTS.kinds), mock.patch.dict(ENVIRONMENT.kinds):
 assert len(set(distinct)) == len(distinct), distinct
 assert eagle("elsewhere") == eagle("head")
 
+plugins = Path(sys.argv[3], "plugins")
+(info := plugins / "tuning-1.dist-info").mkdir(parents=True)
+(info / "METADATA").write_text("Name: tuning\nVersion: 1\n")
+(info / "entry_points.txt").write_text("[sglang.srt.plugins]\ntuning = tuning:install\n")
+with mock.patch.object(sys, "path", [*sys.path, str(plugins)]):
+    for source in "FACTOR = 1", "FACTOR = 2":
+        (plugins / "tuning.py").write_text(source)
+        assert identities({"SGLANG_PLUGINS": "orbitkv"})[0] == distinct[0]
+        distinct.append(identities()[0])
+assert len(set(distinct)) == len(distinct), distinct
+
 
 def with_file(setting, name, contents):
     path = Path(sys.argv[3], name)

@@ -38,6 +38,8 @@ from sglang.srt.runtime_context import get_parallel
 from sglang.srt.server_args import prepare_server_args
 from transformers import AutoModel, AutoTokenizer
 
+from orbitkv._identity.engine_code import files_of
+
 CHANGED = "model.layers.0.self_attn.v_proj.weight"
 
 servers = set()
@@ -241,7 +243,7 @@ class Driver:
     stop = staticmethod(stop)
 
     def __init__(self, _options):
-        pass
+        files_of("sglang")  # Otherwise each rank of each server would read them.
 
     def start(self, arguments, log, env, is_script=False):
         """A script saves the time of importing SGLang in this way."""

@@ -693,7 +693,7 @@ def check_unusual_tensors():
     model[0].column.data += 1
     assert state_checksum([model]) != before
     assert ModelEdits([model]).checksum([model]) == b""
-    assert describe_code([model], is_built_in=True) == (frozenset(), frozenset())
+    assert describe_code([model], is_built_in=True) == (frozenset(),) * 3
 
     model[0].weight.untyped_storage().resize_(0)
     assert hidden_weight([model]) == "0.weight"

@@ -26,6 +26,7 @@ from vllm_driver import Driver
 from vllm_training import harmless
 
 from orbitkv._client.errors import Error
+from orbitkv._identity.engine_code import files_of
 
 PREFIX = tokens(1, 640)
 SYSTEM = PREFIX[:520]
@@ -459,6 +460,7 @@ def in_engine(manager, options, case, transfer=None, **arguments):
         before.update(path.stem for path in SUPPORT.glob("*.py"))
         return {**result, "imported": [name for name in sys.modules if name not in before]}
 
+    files_of("vllm")  # Otherwise each engine would read them.
     gc.freeze()
     result = import_as_child(in_child(play))
     del result["cpu_s"]

@@ -84,6 +84,22 @@ def check_distinct(*identities):
     assert len(set(identities)) == len(identities), "\n".join(identities)
 
 
+def check_plugins_and_workers():
+    folder, plain = FOLDER / "extensions", configure()
+    (info := folder / "tuning-1.dist-info").mkdir(parents=True)
+    (info / "METADATA").write_text("Name: tuning\nVersion: 1\n")
+    (info / "entry_points.txt").write_text("[vllm.general_plugins]\ntuning = tuning:register\n")
+    with_worker, without = configure(worker_cls="tuning.Worker"), {"VLLM_PLUGINS": "cpu_kernels"}
+    found = [identity(plain)]
+    with mock.patch.object(sys, "path", [*sys.path, str(folder)]):
+        for source in "FACTOR = 1", "FACTOR = 2":
+            (folder / "tuning.py").write_text(source)
+            assert identity(plain, without) == found[0]
+            assert identity(plain) == identity(plain)
+            found += identity(plain), identity(with_worker, without)
+    check_distinct(*found)
+
+
 def check_dense():
     plain = configure()
     for config in (
@@ -290,6 +306,7 @@ def check_early_refusals():
 
 check_that_every_setting_is_classified()
 check_dense()
+check_plugins_and_workers()
 check_defaults_of_variables()
 check_unknown_settings()
 check_state()
