@@ -1,7 +1,7 @@
 """Test a round trip through each tier and to each peer, and diagnose problems.
 
 Run it in an engine's environment and as its user. It stores a few test blocks of 64 KiB and is
-safe under load. With --engine, it checks two vLLM or SGLang servers instead, from any host.
+safe under load. With --engine, it checks vLLM or SGLang servers instead, from any host.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""`orbitkv doctor --engine`: checks that one server restores what another has computed."""
+"""`orbitkv doctor --engine`: reports a server's state, or checks a hit between two servers."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from ._outputs import BFLOAT16_NOISE, MIN_TOLERANCE, difference, new_prompt
 # Saves and catalog updates run in the background, and no route of a server reports their end.
 _SAVE_WAIT_S = 2
 _MIN_PROMPT_TOKENS = 40
+_PROBE_TOKENS = 4  # less than a block
 
 _NO_HIT = (
     "no token hit. Check that both servers have the connector and log the same identity "
@@ -41,6 +42,10 @@ _NO_MANAGER = (
     "{} has a host without a manager, so an engine there caches nothing. Run `orbitkv doctor` on "
     "each of its hosts."
 )
+_NO_METRICS = (
+    "{} has no metrics of OrbitKV. Check that it has the connector, the HiCache backend or the "
+    "linker. SGLang also needs --enable-metrics, and vLLM must not have --disable-log-stats."
+)
 _OWN_HIT = "the hit came from the server's own prefix cache; do both URLs lead to one server?"
 _UNKNOWN_HIT = (
     "cannot tell how many tokens hit, because the second server is busy or has no /metrics; "
@@ -61,9 +66,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--engine",
         metavar="URL",
         action="append",
-        help="pass twice to check two vLLM or SGLang servers instead: the second must hit a "
-        "prompt that the first prefilled, and match the log probabilities of a cold run "
-        "(API key: $VLLM_API_KEY)",
+        help="check a vLLM or SGLang server instead: its mode, its connection and why it declines "
+        "tokens. With two servers, the second must also hit a prompt that the first prefilled, "
+        "and match the log probabilities of a cold run (API key: $VLLM_API_KEY)",
     )
     parser.add_argument(
         "--prompt-tokens",
@@ -134,11 +139,66 @@ def _print_declined(engine: str, operation: str, reason: str, tokens: int) -> No
     print(printable(f"declined {engine} did not {operation} {tokens} prompt tokens, because {why}"))
 
 
+def _states(engines: list[Engine]) -> dict[str, Any]:
+    modes = {each.url: each.mode() for each in engines}
+    return {
+        "declined": _declined(engines),
+        "modes": {url: mode.label if mode else None for url, mode in modes.items()},
+        "features_off": {each.url: each.features_off() for each in engines},
+    }
+
+
+def _print_states(states: dict[str, Any]) -> None:
+    for url, label in states["modes"].items():
+        if mode := next((each for each in Mode if each.label == label), None):
+            print(printable(f"mode     {url}: {mode.label}, so {mode.value}"))
+        for effect in states["features_off"][url]:
+            print(printable(f"warning  {url}: a feature is off on this vLLM, so {effect}"))
+    for row in states["declined"]:
+        _print_declined(**row)
+
+
+def _why_idle(engines: list[Engine], states: dict[str, Any]) -> str | None:
+    """Why one of them would share nothing even with a manager."""
+    if off := [url for url, label in states["modes"].items() if label == Mode.OFF.label]:
+        return printable(_OFF.format(" and ".join(off)))
+    return next(filter(None, map(_why_unshared, engines)), None)
+
+
 def run(args: argparse.Namespace) -> int:
-    if len(args.engine) != 2:
-        args.usage_error("give --engine twice: the server that computes, then the one that loads")
+    if len(args.engine) > 2:
+        args.usage_error("give --engine once, or twice: the server that computes, then the other")
     if args.prompt_tokens < _MIN_PROMPT_TOKENS:
         args.usage_error(f"--prompt-tokens must be at least {_MIN_PROMPT_TOKENS}")
+    if len(args.engine) == 1:
+        return _check_one(args)
+    return _check_two(args)
+
+
+def _check_one(args: argparse.Namespace) -> int:
+    engine = Engine(args.engine[0])
+    model, _ = engine.model()
+    # vLLM has our metrics only after its first step.
+    engine.prefill(model, new_prompt(_MIN_PROMPT_TOKENS)[:_PROBE_TOKENS])
+    states = _states([engine])
+    is_connected = engine.is_connected()
+    problem = _why_idle([engine], states)
+    if states["modes"][engine.url] is None:
+        problem = printable(_NO_METRICS.format(engine.url))
+    elif problem is None and is_connected is False:
+        problem = printable(_NO_MANAGER.format(engine.url))
+    if args.json:
+        print(json.dumps({"connected": is_connected, "problem": problem, **states}, indent=2))
+    else:
+        _print_states(states)
+        if is_connected is not None:
+            state = "connected" if is_connected else "not connected"
+            print(printable(f"manager  {engine.url}: {state}"))
+        print(f"FAILED   {problem}" if problem else "ok       a second --engine also checks a hit")
+    return 1 if problem else 0
+
+
+def _check_two(args: argparse.Namespace) -> int:
     source, target = map(Engine, args.engine)
     (source_model, source_limit), (model, limit) = source.model(), target.model()
     length = min(args.prompt_tokens, min(source_limit, limit) - OUTPUT_TOKENS - 8)
@@ -156,13 +216,10 @@ def run(args: argparse.Namespace) -> int:
     runs = {"first": (source, first), "second": (target, second), "cold": (target, cold)}
     hits = {title: _hit_tokens(each, length) for title, (_, each) in runs.items()}
     error, tolerance = difference(second, cold), _tolerance(first, cold, repeated)
-    modes = {each.url: each.mode() for each in (source, target)}
-    problem = None
-    if off := [url for url, mode in modes.items() if mode is Mode.OFF]:
-        problem = printable(_OFF.format(" and ".join(off)))
-    elif unshared := _why_unshared(source) or _why_unshared(target):
-        problem = unshared
-    elif unconnected := [each.url for each in (source, target) if each.lacks_manager()]:
+    states, problem = _states([source, target]), None
+    if idle := _why_idle([source, target], states):
+        problem = idle
+    elif unconnected := [each.url for each in (source, target) if each.is_connected() is False]:
         effect = "no token hit. " if hits["second"] == 0 else ""
         problem = printable(effect + _NO_MANAGER.format(unconnected[0]))
     elif hits["cold"]:
@@ -178,25 +235,15 @@ def run(args: argparse.Namespace) -> int:
     elif hits["second"] is None:
         problem = _UNKNOWN_HIT
 
-    declined = _declined([source, target])
-    features_off = {each.url: each.features_off() for each in (source, target)}
     if args.json:
         result = {"prompt_tokens": length, "difference": error, "tolerance": tolerance}
         times = {title: round(1000 * each.first_token_s, 1) for title, (_, each) in runs.items()}
         more = {"hit_tokens": hits, "first_token_ms": times, "problem": problem}
-        labels = {url: mode.label if mode else None for url, mode in modes.items()}
-        states = {"declined": declined, "modes": labels, "features_off": features_off}
         print(json.dumps({**result, **more, **states}, indent=2))
     else:
         for title, (engine, each) in runs.items():
             _print_run(title, engine.url, hits[title], each)
-        for url, mode in modes.items():
-            if mode:
-                print(printable(f"mode     {url}: {mode.label}, so {mode.value}"))
-            for effect in features_off[url]:
-                print(printable(f"warning  {url}: a feature is off on this vLLM, so {effect}"))
-        for row in declined:
-            _print_declined(**row)
+        _print_states(states)
         print(f"log probabilities differ by {error:.4f} (tolerance {tolerance:.4f})")
         print(f"FAILED   {problem}" if problem else f"ok       a prompt of {length} tokens")
     return 1 if problem else 0

@@ -192,10 +192,11 @@ class Engine:
         series = r"^(?:vllm|sglang):orbitkv_unshared\{(?:.*,)?reason=\"(\w{1,64})\".*\} 1(?:\.0)?$"
         return sorted(set(re.findall(series, self._metrics(), re.M)))
 
-    def lacks_manager(self) -> bool:
-        """On any host of any of its engines. False if it has no metrics."""
-        series = r"^(?:vllm|sglang):orbitkv_connected(?:\{.*\})? 0(?:\.0)?$"
-        return bool(re.search(series, self._metrics(), re.M))
+    def is_connected(self) -> bool | None:
+        """Whether every host of all its engines has a manager. None if it has no such metric."""
+        series = r"^(?:vllm|sglang):orbitkv_connected(?:\{.*\})? ([01])(?:\.0)?$"
+        values = re.findall(series, self._metrics(), re.M)
+        return "0" not in values if values else None
 
     def features_off(self) -> list[str]:
         """The effect of each feature that its release of vLLM has turned off."""

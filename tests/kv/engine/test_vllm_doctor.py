@@ -57,6 +57,12 @@ def doctor(capsys, first, second, *words):
     return code, "".join(capsys.readouterr())
 
 
+def test_one_server_reports_its_state_before_it_has_had_a_request(site, capsys):
+    assert cli.main(["doctor", "--engine", site.first, "--json"]) == 0
+    report = json.loads(capsys.readouterr().out)
+    assert (report["modes"], report["connected"]) == ({site.first: "full"}, True)
+
+
 def test_a_good_cache_passes(site, capsys):
     code, text = doctor(capsys, site.first, site.second + "/v1/")
     assert code == 0, text

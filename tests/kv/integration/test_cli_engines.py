@@ -41,10 +41,10 @@ def doctor(capsys, monkeypatch):
         def log_message(self, *args):
             pass
 
-    def run(*completions, models=MODELS, metrics=""):
+    def run(*completions, models=MODELS, metrics="", words=(), engines=2):
         replies["/metrics"] = [metrics] * 32 if metrics else []
         replies.update({"/v1/models": [models] * 2, "/v1/completions": list(completions)})
-        code = cli.main(["doctor", *[f"--engine=127.0.0.1:{server.server_port}"] * 2])
+        code = cli.main(["doctor", *[f"--engine=127.0.0.1:{server.server_port}"] * engines, *words])
         return code, "".join(capsys.readouterr())
 
     with http.server.HTTPServer(("127.0.0.1", 0), Handler) as server:
@@ -146,6 +146,37 @@ def test_an_engine_with_a_host_that_has_no_manager_fails(doctor, metrics, is_con
     assert ("FAILED   no token hit" in text) == (cached == 0)
 
 
+@pytest.mark.parametrize(
+    ("mode", "connected", "more", "code", "messages"),
+    [
+        ("full", 1, "", 0, [": full, so", ": connected", "ok  "]),
+        ("basic", 0, "", 1, [": basic, so", ": not connected", "has a host without a manager"]),
+        ("off", 0, "", 1, ["FAILED   OrbitKV is off in"]),
+        ("full", 1, 'vllm:orbitkv_unshared{reason="code"} 1\n', 1, ["shares no blocks, because"]),
+        (
+            "full",
+            1,
+            'vllm:orbitkv_declined_tokens_total{operation="save",reason="media"} 7\n',
+            0,
+            ["did not save 7 prompt tokens"],
+        ),
+    ],
+)
+def test_one_engine_reports_its_state(doctor, mode, connected, more, code, messages):
+    metrics = f'vllm:orbitkv_mode{{mode="{mode}"}} 1\nvllm:orbitkv_connected {connected}\n{more}'
+    result, text = doctor("{}", metrics=metrics, engines=1)
+    assert result == code, text
+    assert [each for each in messages if each not in text] == []
+    report = json.loads(doctor("{}", metrics=metrics, engines=1, words=["--json"])[1])
+    assert [*report["modes"].values(), report["connected"]] == [mode, bool(connected)]
+
+
+def test_one_engine_without_our_metrics_fails(doctor):
+    code, text = doctor("{}", engines=1)
+    assert code == 1
+    assert "has no metrics of OrbitKV" in text and "connected" not in text
+
+
 @pytest.mark.parametrize("models", ["<html>", "[]", '{"data": []}', "[" * 5000], ids=range(4))
 def test_another_kind_of_server(doctor, models):
     code, text = doctor(models=models)
@@ -171,7 +202,9 @@ def test_a_bad_url(kv, capsys, url, message):
     assert "secret" not in text
 
 
-@pytest.mark.parametrize("words", [[], ["--engine=http://", "--prompt-tokens=1"]])
+@pytest.mark.parametrize(
+    "words", [["--engine=http://"] * 2, ["--engine=http://", "--prompt-tokens=1"]]
+)
 def test_a_usage_error(words):
     with pytest.raises(SystemExit, match="2"):
         cli.main(["doctor", "--engine=http://", *words])
