@@ -10,7 +10,10 @@ from collections.abc import Mapping, Sequence
 
 
 def missing_from(table: Mapping[str, Sequence[str]]) -> list[str]:
-    """The full names of what is missing. A key is `module` or `module:class or function`."""
+    """The full names of what is missing. A key is `module` or `module:class or function`.
+
+    A name such as `match(tokens,limit=)` is a call, with one argument by position and one by name.
+    """
     missing = []
     for key, names in table.items():
         module, _, class_name = key.partition(":")
@@ -30,6 +33,8 @@ def missing_from(table: Mapping[str, Sequence[str]]) -> list[str]:
 
 def _has(owner: object, name: str) -> bool:
     """A class also has the fields that it declares, and the attributes that its methods set."""
+    if name.endswith(")"):
+        return _takes(owner, *name.removesuffix(")").split("("))
     if name.startswith("~") and inspect.ismodule(owner):
         return f'"{name[1:]}"' in inspect.getsource(owner)
     if inspect.isfunction(owner):
@@ -44,6 +49,24 @@ def _has(owner: object, name: str) -> bool:
         if any(_sets(method, name) for method in methods):
             return True
     return False
+
+
+def _takes(owner: object, name: str, arguments: str) -> bool:
+    function = getattr(owner, name, None)
+    if not callable(function):
+        return False
+    words = [word for word in arguments.split(",") if word]
+    positions = [word for word in words if not word.endswith("=")]
+    keywords = {word.removesuffix("="): None for word in words if word.endswith("=")}
+    if inspect.isclass(owner) and inspect.isfunction(inspect.getattr_static(owner, name)):
+        positions.insert(0, "self")
+    try:
+        inspect.signature(function).bind(*positions, **keywords)
+    except TypeError:
+        return False
+    except ValueError:  # Compiled code need not tell its arguments.
+        return True
+    return True
 
 
 def _sets(method: object, name: str) -> bool:

@@ -26,6 +26,7 @@ from .._portable.format import ENGINES, Form, cells_of, heads_of_rank, refuse, t
 from .._portable.staged_store import StagedStore
 from .._portable.tensors import gather, hold, sample_states
 from ._internals.controller import CallingController
+from ._internals.release import SUPPORTED
 from ._weights import WEIGHTS
 
 # The axes of K, of V or of MLA's state in each host layout: Page, Head, Layer, Token, Element.
@@ -114,7 +115,8 @@ def _model_runner(mode: str) -> Any:
         refuse(mode, "a backend that SGLang's scheduler has not started")
     runner = WEIGHTS.scheduler.model_runner()
     if runner is None:
-        refuse(mode, "an SGLang without Scheduler.tp_worker.model_runner", "use SGLang 1.0.1")
+        remedy = f"use SGLang {SUPPORTED}"
+        refuse(mode, "an SGLang without Scheduler.tp_worker.model_runner", remedy)
     return runner
 
 

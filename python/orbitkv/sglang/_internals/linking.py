@@ -9,6 +9,8 @@ All ranks take the same decisions, because these read only state on which SGLang
 from __future__ import annotations
 
 import dataclasses
+import functools
+import importlib
 import time
 import weakref
 from collections.abc import Callable
@@ -26,7 +28,7 @@ from .._device import STATE_POOL, WINDOW_POOL
 from .._linker import OrbitKVLinker
 from .._pages import FIRST_POOL, MAX_PENDING_CHECKS, Lookup
 from .._weights import WEIGHTS
-from . import requests
+from . import names, requests
 from .registry import Hook
 from .resave import backend_of, nodes_with_last, pages_through
 from .workload import announce_lookup
@@ -78,7 +80,7 @@ def _on_arrival(
     forget_lookups(request)
     requests.follow(linker, request)
     if request.kv_hints is not None:
-        request.init_next_round_input(tree, cow_mamba=False)
+        _match_prefix(request, tree)
         key = RadixKey.from_req(
             request, request.full_untruncated_fill_ids, is_bigram=tree.tree_core.is_eagle
         )
@@ -87,6 +89,25 @@ def _on_arrival(
         cached = request.prefix_len // tree.page_size
         linker.apply_hints(request.kv_hints, pages[:cached], pages[cached:])
     return None
+
+
+def _match_prefix(request: Any, tree: Any) -> None:
+    """It only looks, and reserves no recurrent state."""
+    if _has_match_modes():
+        modes = importlib.import_module("sglang.srt.mem_cache.prefill_match").PrefixMatchMode
+        request.init_next_round_input(tree, match_mode=modes.PROBE)
+    else:
+        request.init_next_round_input(tree, cow_mamba=False)
+
+
+@functools.cache
+def _has_match_modes() -> bool:
+    return not names.missing(names.MATCH_MODE)
+
+
+@functools.cache
+def _has_cuts() -> bool:
+    return not names.missing(names.CUTS)
 
 
 def _on_turn(select: Callable[..., object], adder: Any, request: Any, **charges: Any) -> object:
@@ -115,7 +136,10 @@ def _keep_branch_point(adder: Any, request: Any) -> None:
         lookups.hit = None
         if found_tokens := int(pages) * tree.page_size:
             lookups.branch_tokens = lookups.prefix_tokens + found_tokens
-    grid = adder.mamba_branch_checkpoint_grid or tree.page_size
+    if _has_cuts():
+        grid = adder.cuts.branch_grid or tree.page_size
+    else:
+        grid = adder.mamba_branch_checkpoint_grid or tree.page_size
     branch = lookups.branch_tokens // grid * grid
     if branch <= request.prefix_len:
         return

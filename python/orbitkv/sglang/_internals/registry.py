@@ -133,7 +133,7 @@ def check_hooks() -> str | None:
 
 def check_linker_hooks() -> str | None:
     """Returns why the linker must stay off, if it must. Call check_hooks() first."""
-    missing = [*names.missing(names.LINKER), *_for_linker - _working_targets()]
+    missing = [*names.missing_for_linker(), *_for_linker - _working_targets()]
     return lacks(missing) if missing else None
 
 

@@ -1,4 +1,4 @@
-"""Which release of SGLang the backend supports. Importing this module does not import SGLang."""
+"""Which releases of SGLang the backend supports. Importing this module does not import SGLang."""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ import re
 
 from ..._client.errors import Error, InvalidArgumentError
 
-SUPPORTED = "1.0.1"
+_RELEASES = ("1.0.1", "1.0.2")
+SUPPORTED = " or ".join(_RELEASES)
 
 
 class UnsupportedRelease(Error, ImportError):
@@ -23,9 +24,9 @@ def check_release() -> None:
     """Refuses an older release, and warns about a newer one."""
     installed = _numbers(_installed())
     # A checkout without tags calls itself 0.0.0.
-    if (0, 0, 0) < installed < _numbers(SUPPORTED):
+    if (0, 0, 0) < installed < _numbers(_RELEASES[0]):
         raise UnsupportedRelease(_mismatch())
-    if installed != _numbers(SUPPORTED):
+    if not _is_supported():
         logging.getLogger("orbitkv").warning("%s", _mismatch())
 
 
@@ -36,7 +37,7 @@ def explains(error: Exception) -> bool:
     """
     if isinstance(error, UnsupportedRelease):
         return True
-    if isinstance(error, InvalidArgumentError) or _numbers(_installed()) == _numbers(SUPPORTED):
+    if isinstance(error, InvalidArgumentError) or _is_supported():
         return False
     changes = ImportError, AttributeError, LookupError, TypeError, ValueError, UnsupportedFeature
     return isinstance(error, changes)
@@ -46,6 +47,10 @@ def describe(error: Exception) -> str:
     if isinstance(error, UnsupportedRelease):
         return str(error)
     return f"{error} ({_mismatch()})"
+
+
+def _is_supported() -> bool:
+    return _numbers(_installed()) in map(_numbers, _RELEASES)
 
 
 def _installed() -> str:

@@ -16,7 +16,6 @@ _NAMES = (
     # backend would replace these.
     "tp_worker.model_runner",
     "weight_updater.tp_worker.weight_update_runners",
-    "weight_updater.draft_worker",
     # Whether the weights are complete. An event for that would replace these.
     "weight_updater._session",
     "weight_updater.offload_tags",
@@ -54,6 +53,8 @@ class SchedulerView:
                 operator.attrgetter(name)(self.scheduler)
             except AttributeError:
                 missing.append(f"Scheduler.{name}")
+        if not missing and not hasattr(self.scheduler.weight_updater, self._draft_name()):
+            missing.append(f"Scheduler.weight_updater.{self._draft_name()}")
         if missing:
             return lacks(missing)
         return None
@@ -62,9 +63,15 @@ class SchedulerView:
         """The target and then its drafts. Stored keys depend on this order."""
         updater = self.scheduler.weight_updater
         runners = list(updater.tp_worker.weight_update_runners())
-        if updater.draft_worker is not None:
-            runners += updater.draft_worker.weight_update_runners()
+        if (draft := getattr(updater, self._draft_name())) is not None:
+            runners += draft.weight_update_runners()
         return [runner.model for _role, runner in runners]
+
+    def _draft_name(self) -> str:
+        updater = self.scheduler.weight_updater
+        if hasattr(updater, "draft_worker") and not hasattr(updater, "spec_worker"):
+            return "draft_worker"  # SGLang 1.0.1
+        return "spec_worker"
 
     def has_update_session(self) -> bool:
         return self.scheduler.weight_updater._session is not None
