@@ -1,4 +1,4 @@
-name: Newest vLLM
+name: Newest engines
 
 on:
   schedule:
@@ -10,6 +10,12 @@ permissions:
 
 jobs:
   main-job:
+    strategy:
+      fail-fast: false
+      matrix:
+        engine: [vllm, sglang]
+    env:
+      ENGINE: ${{ matrix.engine }}
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
@@ -26,18 +32,18 @@ jobs:
       - name: Find the newest release
         # One that needs a newer Python must fail this job, and not be passed over.
         run: |
-          version=$(.venv/bin/pip index versions --ignore-requires-python vllm | sed -n 's/^vllm (\(.*\))$/\1/p')
+          version=$(.venv/bin/pip index versions --ignore-requires-python "$ENGINE" | sed -n "s/^$ENGINE (\(.*\))\$/\1/p")
           test -n "$version"
-          echo "OCACHE_VLLM_VERSION=$version" | tee -a "$GITHUB_ENV"
-      - run: ./check vllm
+          echo "OCACHE_$(echo "$ENGINE" | tr '[:lower:]' '[:upper:]')_VERSION=$version" | tee -a "$GITHUB_ENV"
+      - run: ./check "$ENGINE"
         env:
-          # Our last release does not know this vLLM.
+          # Our last release does not know this engine.
           PYTEST_ADDOPTS: -k "not last_release"
       - name: Check the names of every feature
-        if: ${{ !cancelled() }}
+        if: ${{ !cancelled() && matrix.engine == 'vllm' }}
         run: tools/engines run tests/kv/engine/support/vllm_name_checks.py
       - uses: actions/upload-artifact@v4
         if: failure()
         with:
-          name: logs
+          name: logs-${{ matrix.engine }}
           path: build-check/logs
