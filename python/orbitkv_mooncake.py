@@ -26,7 +26,7 @@ from typing import Any
 
 # Buffer safety rests on when the wheel frees a batch, which is not documented. Test a release
 # before adding it.
-RELEASES = ("0.3.13", "0.3.14")
+RELEASES = ("0.3.13", "0.3.14", "0.3.15")
 INSTALL = f'pip install "mooncake-transfer-engine-non-cuda=={RELEASES[0]}.*"'
 WAITING, COMPLETED, FAILED = 0, 4, 6
 BUSY = 4

@@ -138,7 +138,7 @@ def test_its_ports_answer_only_at_the_managers_address(kv, own, other):
 
 
 @pytest.mark.parametrize(
-    ("version", "cause"), [(None, "its wheel is not installed"), ("0.3.15", "has version 0.3.15")]
+    ("version", "cause"), [(None, "its wheel is not installed"), ("0.99.0", "has version 0.99.0")]
 )
 def test_a_missing_or_unknown_wheel_is_named(kv, tmp_path, version, cause):
     if version:
