@@ -108,7 +108,10 @@ def provide_kernels(mamba):
 
 def install():
     from sglang.kernels.ops.attention.fla.layernorm_gated import RMSNorm
+    from sglang.srt.arg_groups import platform_hook
     from sglang.srt.layers.attention import hybrid_linear_attn_backend
 
+    # On x86, SGLang 1.0.2 would choose a backend that needs AMX.
+    platform_hook.is_host_cpu_arm64 = lambda: True
     RMSNorm.forward = gated_norm
     hybrid_linear_attn_backend.scatter_mamba_states_after_mtp_verify = keep_accepted_states

@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import sys
+from importlib.metadata import version
 from pathlib import Path
 from unittest import mock
 
@@ -56,7 +57,9 @@ for settings in (
     {"env": {"SGLANG_INT4_WEIGHT": "0"}},
 ):
     current, old = identities(**settings)
-    assert current == old, (settings, current, old)
+    assert "packages" not in json.loads(current), "add this release to _identity/published.py"
+    if version("sglang") == "1.0.1":  # The released package caches nothing on a later one.
+        assert current == old, (settings, current, old)
 
 distinct = [
     identities()[0],

@@ -147,9 +147,10 @@ def load_a_tower(folder):
 
 def log_drafts(path):
     """Each prefill adds a line with its tokens and the draft model's last hidden state."""
-    from sglang.srt.speculative.eagle_worker_v2 import EagleDraftWorker
+    from sglang.srt.speculative import eagle_worker_v2 as eagle
 
-    method = EagleDraftWorker._draft_extend_for_prefill
+    owner = getattr(eagle, "EagleDraftWorker", eagle.EAGLEWorkerV2)  # 1.0.2 has only the second.
+    method = owner._draft_extend_for_prefill
 
     def logged(worker, batch, *args, **kwargs):
         draft = method(worker, batch, *args, **kwargs)
@@ -161,7 +162,7 @@ def log_drafts(path):
                 log.write(json.dumps(line).encode() + b"\n")
         return draft
 
-    EagleDraftWorker._draft_extend_for_prefill = logged
+    owner._draft_extend_for_prefill = logged
 
 
 def delay(seconds, owner, name):
