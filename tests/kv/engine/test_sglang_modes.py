@@ -38,6 +38,10 @@ CHANGES = {
     "method": (NEWER + f"del {TREE}.request_buffer_backup", "request_buffer_backup"),
     "abstract": (NEWER + ABSTRACT, "SGLang requires new_method"),
     "argument": (NEWER + ARGUMENT, "record_weight_version_change"),
+    "call": (
+        NEWER + f"{TREE}.request_buffer_backup = lambda self, node, pool: None",
+        "request_buffer_backup(node)",
+    ),
     "start": (NEWER + START, "renamed_config_file"),
     "ranks": (
         NEWER + "del find('distributed.communication_op').control_request_all_gather_object",
