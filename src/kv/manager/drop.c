@@ -115,7 +115,7 @@ static bool follows_cluster(const struct oc_kv_dropper *d) {
 static bool knows_drops(void *dropper) {
     const struct oc_kv_dropper *d = dropper;
 
-    return follows_cluster(d) && oc_kv_shared_problem(shared_of(d)) == NULL;
+    return follows_cluster(d) && !d->has_left && oc_kv_shared_problem(shared_of(d)) == NULL;
 }
 
 static void learn_from_ssd(void *dropper, const struct oc_kv_epochs *theirs) {
@@ -127,7 +127,7 @@ static void learn_from_ssd(void *dropper, const struct oc_kv_epochs *theirs) {
 }
 
 static void release_withheld(struct oc_kv_dropper *d) {
-    if (!follows_cluster(d)) {
+    if (!follows_cluster(d) || d->has_left) {
         return;
     }
     shared_of(d)->withheld = false;
@@ -140,7 +140,7 @@ const char *oc_kv_dropper_awaits(const struct oc_kv_dropper *d) {
     if (!oc_kv_store_withholds_entries(store_of(d)) && !shared_of(d)->withheld) {
         return NULL;
     }
-    if (follows_cluster(d)) {
+    if (follows_cluster(d) && !d->has_left) {
         return "asking the shared tier for dropped namespaces";
     }
     if (d->record.state == OC_KV_DROPS_PARTIAL) {
@@ -458,6 +458,7 @@ void oc_kv_dropper_init(struct oc_kv_dropper *d, struct oc_kv_engines *engines,
 
 void oc_kv_dropper_leave(struct oc_kv_dropper *d) {
     d->has_left = true;
+    shared_of(d)->withheld = oc_kv_shared_on(shared_of(d));
     d->partial_epoch = UINT64_MAX;
     if (d->record.state == OC_KV_DROPS_PARTIAL && oc_kv_members_admits(d->members)) {
         d->partial_epoch = oc_kv_members_self(d->members)->epoch;

@@ -332,6 +332,7 @@ void oc_kv_engines_done(struct oc_kv_engines *e) {
     oc_timer_done(&e->pulse);
     free(e->buffer);
     free(e->pieces);
+    oc_kv_fresh_keys_done(&e->fresh);
 }
 
 void oc_kv_engines_set_access(struct oc_kv_engines *e, enum oc_kv_engines_access access) {
@@ -339,6 +340,7 @@ void oc_kv_engines_set_access(struct oc_kv_engines *e, enum oc_kv_engines_access
         return;
     }
     e->access = access;
+    oc_kv_fresh_keys_done(&e->fresh);
     oc_list_each (it, &e->sessions) {
         oc_kv_engines_wake(e, &OC_CONTAINER(it, struct oc_kv_session, link)->polled_link);
     }

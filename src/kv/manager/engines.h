@@ -9,13 +9,14 @@
 #include "kv/channel/socket.h"
 #include "kv/events/events.h"
 #include "kv/manager/cache/cache.h"
+#include "kv/manager/fresh.h"
 #include "kv/manager/tenants.h"
 
-/* A manager that may have missed a drop serves no block. */
+/* A manager that may have missed a drop serves no block from before that time. */
 enum oc_kv_engines_access {
     OC_KV_ENGINES_SERVED,
-    OC_KV_ENGINES_WAIT, /* their requests are not read */
-    OC_KV_ENGINES_MISS, /* their requests for blocks are refused as unavailable */
+    OC_KV_ENGINES_WAIT,  /* their requests are not read */
+    OC_KV_ENGINES_FRESH, /* their requests for older blocks are refused as unavailable */
 };
 
 struct oc_kv_engines {
@@ -36,6 +37,7 @@ struct oc_kv_engines {
     void *on_greeting_arg;
 
     enum oc_kv_engines_access access;
+    struct oc_kv_fresh_keys fresh; /* since `access` last changed */
     struct oc_list sessions;
     struct oc_list polled; /* sessions that are served at the end of each loop iteration */
     size_t session_count;

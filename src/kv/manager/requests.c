@@ -627,7 +627,7 @@ struct op_handler {
                          const struct oc_kv_handle *handle);
     void (*on_set)(struct oc_kv_session *s, const struct oc_kv_request *rq,
                    const struct oc_kv_set_part *parts);
-    bool finds_blocks;
+    enum oc_kv_fresh_use use;
 };
 
 static const struct op_handler operations[] = {
@@ -639,21 +639,36 @@ static const struct op_handler operations[] = {
     [OC_KV_OP_FINISH] = {.without_result = finish},
     [OC_KV_OP_CLOSE_MEMORY] = {.on_session = close_memory},
     [OC_KV_OP_END_RETENTION] = {.on_session = end_retention},
-    [OC_KV_OP_LOOKUP] = {.on_namespace = lookup, .finds_blocks = true},
-    [OC_KV_OP_QUERY] = {.on_namespace = query, .finds_blocks = true},
-    [OC_KV_OP_SAVE] = {.on_namespace = save},
-    [OC_KV_OP_RESTORE] = {.on_namespace = restore, .finds_blocks = true},
+    [OC_KV_OP_LOOKUP] = {.on_namespace = lookup, .use = OC_KV_FRESH_READ},
+    [OC_KV_OP_QUERY] = {.on_namespace = query, .use = OC_KV_FRESH_READ},
+    [OC_KV_OP_SAVE] = {.on_namespace = save, .use = OC_KV_FRESH_REPLACE},
+    [OC_KV_OP_RESTORE] = {.on_namespace = restore, .use = OC_KV_FRESH_READ},
     [OC_KV_OP_DROP] = {.on_namespace = drop},
     [OC_KV_OP_LAST_DROP] = {.on_namespace = last_drop},
-    [OC_KV_OP_FIND] = {.on_set = find_set, .finds_blocks = true},
-    [OC_KV_OP_LEASE] = {.on_set = lease_set, .finds_blocks = true},
-    [OC_KV_OP_RETAIN] = {.on_set = retain, .finds_blocks = true},
+    [OC_KV_OP_FIND] = {.on_set = find_set, .use = OC_KV_FRESH_READ},
+    [OC_KV_OP_LEASE] = {.on_set = lease_set, .use = OC_KV_FRESH_READ},
+    [OC_KV_OP_RETAIN] = {.on_set = retain, .use = OC_KV_FRESH_READ},
     [OC_KV_OP_BEGIN_HANDOFF] = {.on_set = begin_handoff},
-    [OC_KV_OP_AWAIT_HANDOFF] = {.on_set = await_handoff, .finds_blocks = true},
+    [OC_KV_OP_AWAIT_HANDOFF] = {.on_set = await_handoff, .use = OC_KV_FRESH_READ},
     [OC_KV_OP_END_HANDOFF] = {.on_set = end_handoff},
     [OC_KV_OP_RESUME_POINT] = {.on_set = mark_resume_point},
     [OC_KV_OP_FEED_FIND] = {.on_set = find_for_feed},
 };
+
+/* Refuses the request if it could meet a block whose drop this manager has missed. */
+static bool admit(struct oc_kv_session *s, const struct oc_kv_header *h,
+                  const struct op_handler *op, const struct oc_kv_set_part *parts, size_t count) {
+    static const struct oc_error behind = {
+        OC_E_UNAVAILABLE, "the manager has left etcd, and must read the drops again"};
+    struct oc_kv_engines *e = s->engines;
+
+    if (e->access == OC_KV_ENGINES_SERVED || op->use == OC_KV_FRESH_NO_USE ||
+        oc_kv_fresh_keys_admit(&e->fresh, &e->cache->requests, op->use, parts, count)) {
+        return true;
+    }
+    refuse(s, h, &behind);
+    return false;
+}
 
 static void run_on_namespace(struct oc_kv_session *s, const struct oc_kv_request *rq,
                              const struct op_handler *op) {
@@ -664,7 +679,10 @@ static void run_on_namespace(struct oc_kv_session *s, const struct oc_kv_request
         refuse(s, &rq->header, &err);
         return;
     }
-    op->on_namespace(s, rq, handle);
+    const struct oc_kv_set_part part = {.ns = handle->ns, .keys = rq->keys};
+    if (admit(s, &rq->header, op, &part, 1)) {
+        op->on_namespace(s, rq, handle);
+    }
 }
 
 static void run_on_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
@@ -676,14 +694,14 @@ static void run_on_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
         refuse(s, &rq->header, &err);
         return;
     }
-    op->on_set(s, rq, parts);
+    if (admit(s, &rq->header, op, parts, rq->header.part_count)) {
+        op->on_set(s, rq, parts);
+    }
 }
 
 int oc_kv_session_execute(struct oc_kv_session *s, const struct oc_kv_request *rq,
                           struct oc_error *err) {
     static const struct op_handler unknown = {0};
-    static const struct oc_error behind = {
-        OC_E_UNAVAILABLE, "the manager has left etcd, and must read the drops again"};
     const struct oc_kv_header *h = &rq->header;
     const struct op_handler *op = h->op < OC_ARRAY_LEN(operations) ? &operations[h->op] : &unknown;
 
@@ -694,9 +712,7 @@ int oc_kv_session_execute(struct oc_kv_session *s, const struct oc_kv_request *r
     if (s->slots[h->cell].session != NULL) {
         return oc_error_set(err, OC_E_INVALID, "a request uses a result cell that is still in use");
     }
-    if (op->finds_blocks && s->engines->access != OC_KV_ENGINES_SERVED) {
-        refuse(s, h, &behind);
-    } else if (op->on_session != NULL) {
+    if (op->on_session != NULL) {
         op->on_session(s, rq);
     } else if (op->on_namespace != NULL) {
         run_on_namespace(s, rq, op);

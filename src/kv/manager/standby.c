@@ -1,5 +1,5 @@
 /* One timer looks at the present state until it has ended. Drops skip a manager that has said
- * goodbye, so from then on its engines get no block until it has read the drops again. */
+ * goodbye, so from then on its engines get no older block until it has read the drops again. */
 #include "kv/manager/standby.h"
 
 #include "base/log.h"
@@ -161,7 +161,7 @@ static void check_return(struct oc_kv_standby *s, uint64_t now_ns) {
     if (!m->dropper.has_left) {
         oc_kv_engines_set_access(&m->engines, OC_KV_ENGINES_SERVED);
     } else if (!s->has_left && now_ns >= s->hold_end_ns) {
-        oc_kv_engines_set_access(&m->engines, OC_KV_ENGINES_MISS);
+        oc_kv_engines_set_access(&m->engines, OC_KV_ENGINES_FRESH);
     }
 }
 
@@ -212,6 +212,6 @@ void oc_kv_standby_stop(struct oc_kv_standby *s) {
 
     oc_timer_done(&s->timer);
     if (m->dropper.has_left) {
-        oc_kv_engines_set_access(&m->engines, OC_KV_ENGINES_MISS);
+        oc_kv_engines_set_access(&m->engines, OC_KV_ENGINES_FRESH);
     }
 }

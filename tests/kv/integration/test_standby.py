@@ -6,8 +6,10 @@ import time
 import pytest
 from kvharness import wait_for
 from kvpeers import PATIENT, join, restored, wait_members
-from kvssd import ssd
+from kvshared import Node, shared, wait_written
+from kvssd import empty_pool, ssd
 
+from orbitkv import Keys
 from orbitkv.cli import _local
 
 MEMBERS = "orbitkv_membership_members"
@@ -58,6 +60,41 @@ def test_it_serves_no_block_until_it_has_read_the_drops_again(kv):
     etcd.resume()
     wait_members(manager)
     assert restored(blocks, [b"key"]) + restored(blocks, [b"new"]) == b"datamore"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("tier", ["pool", "ssd", "shared"])
+def test_without_etcd_it_serves_what_has_been_saved_since(kv, disk, tier):
+    etcd, keys = kv.etcd(), [b"first", b"second"]
+    flags = ssd(disk) if tier == "ssd" else []
+    if tier == "shared":
+        flags = shared(Node(kv, "ocache").start())
+    manager = kv.member(etcd, "a", ["a"], *flags)
+    assert blocks_of(manager).save([*keys, b"third"], b"old1old2old3") == 3
+    if tier == "shared":
+        wait_written(manager)
+    if tier != "pool":
+        empty_pool(manager)
+    stand_by(manager)
+    etcd.pause()
+    cache = manager.connect()
+    blocks = cache.namespace("model", 4)
+    assert blocks.save([b"other"], b"more") == 1
+    assert restored(blocks, [b"other"]) == b"more"
+    assert blocks.restore(keys, bytearray(8)) == 0
+    assert blocks.save(keys[:1], b"new1") == 1
+    assert restored(blocks, keys[:1]) == b"new1"
+    with cache.start_find([Keys(blocks, keys[1:])]) as find:
+        assert not find.wait()
+    assert blocks.save(keys, b"new1new2") == 2
+    if tier == "ssd":
+        empty_pool(manager)
+    assert restored(blocks, keys) == b"new1new2"
+    assert blocks.lookup([b"third"]) == 0
+    etcd.resume()
+    wait_members(manager)
+    wait_for(lambda: blocks.lookup([*keys, b"third"]) == 3, "the drops to be read")
+    assert restored(blocks, [*keys, b"third"]) == b"new1new2old3"
 
 
 @pytest.mark.long
