@@ -602,7 +602,7 @@ static void stop_engines(void *arg, unsigned index) {
     port_close(&m->http);
     oc_kv_dropper_stop(&m->dropper);
     if (m->pooler.core.stopping) { /* Engines may have made new ones during the drain. */
-        oc_kv_pooling_release_pins(&m->pooler.core, &m->cache.hints.retentions);
+        oc_kv_pooling_release_pins(&m->pooler.core, &m->cache.hints.retentions, false);
     }
     oc_kv_hints_stop(&m->cache.hints);
     oc_kv_engines_stop(&m->engines, oc_workers_finished, m->control);

@@ -53,6 +53,13 @@ static void become_ready(struct oc_kv_standby *s, uint64_t now_ns) {
     s->count++;
 }
 
+static void pin_retentions_again(struct oc_kv_manager *m) {
+    if (m->pooler.drain.keeps_retentions) {
+        m->pooler.drain.keeps_retentions = false;
+        oc_kv_retentions_set_pinned(&m->cache.hints.retentions, true);
+    }
+}
+
 static void check_migration(struct oc_kv_standby *s, uint64_t now_ns) {
     struct oc_kv_manager *m = s->manager;
 
@@ -60,6 +67,7 @@ static void check_migration(struct oc_kv_standby *s, uint64_t now_ns) {
                                     oc_kv_drain_resume(&m->pooler, on_pass_ended, NULL))) {
         return;
     }
+    pin_retentions_again(m);
     s->state = OC_KV_STANDBY_FLUSHING;
     s->deadline_ns = oc_min(now_ns + FLUSH_NS, s->drain_end_ns + EXTRA_NS);
     s->drain_end_ns = oc_kv_successors_deadline_ns(m, s->drain_end_ns);
@@ -121,6 +129,7 @@ void oc_kv_standby_begin(struct oc_kv_standby *s) {
         oc_kv_members_set_drained(m->transfer.members, true);
     }
     if (oc_kv_pooler_on(&m->pooler) && m->cfg.drain_ms > 0) {
+        m->pooler.drain.keeps_retentions = true;
         oc_kv_drain_start(&m->pooler, m->cfg.drain_ms, on_pass_ended, NULL);
     }
     watch(s);
@@ -211,6 +220,7 @@ void oc_kv_standby_stop(struct oc_kv_standby *s) {
     struct oc_kv_manager *m = s->manager;
 
     oc_timer_done(&s->timer);
+    pin_retentions_again(m);
     if (m->dropper.has_left) {
         oc_kv_engines_set_access(&m->engines, OC_KV_ENGINES_FRESH);
     }

@@ -102,7 +102,7 @@ static void on_progress(struct oc_timer *timer) {
         return;
     }
     if (p->core.stopping) { /* Engines still finish prefills, and this drain may not end. */
-        oc_kv_pooling_release_pins(&p->core, p->retentions);
+        oc_kv_pooling_release_pins(&p->core, p->retentions, p->drain.keeps_retentions);
     }
     log_progress(p);
 }
@@ -139,7 +139,7 @@ void oc_kv_drain_start(struct oc_kv_pooler *p, uint64_t timeout_ms, void (*stopp
         d->pass = OC_KV_PASS_RECENT;
         d->last_pass_ms = oc_kv_last_pass_ms(timeout_ms);
         oc_kv_pooling_begin_stop(&p->core);
-        oc_kv_pooling_release_pins(&p->core, p->retentions);
+        oc_kv_pooling_release_pins(&p->core, p->retentions, p->drain.keeps_retentions);
         if (!oc_kv_members_admits(p->transfer->members)) {
             d->etcd_deadline_ns = oc_kv_pooler_now(p) + STOP_ETCD_NS;
         }

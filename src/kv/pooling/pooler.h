@@ -37,6 +37,7 @@ struct oc_kv_drain {
     uint64_t moved_bytes, duplicate_bytes, refused_bytes, refused_blocks;
     uint64_t deadline_ns, last_pass_ms; /* the first is of this pass */
     uint64_t etcd_deadline_ns;          /* until then it pauses while etcd is away */
+    bool keeps_retentions;              /* set by a manager that may go on after this stop */
     struct oc_kv_drain_search search;
     struct oc_timer timer;
     void (*stopped)(void *arg);

@@ -113,6 +113,19 @@ def test_it_returns_by_itself_and_stays_for_a_connected_engine(kv):
     assert restored(blocks_of(b), [b"key"]) == b""
 
 
+def test_retained_blocks_migrate_and_stay_retained(kv):
+    a, b = pair(kv)
+    keys, retained = [b"first", b"second"], "orbitkv_pool_retained_bytes"
+    blocks = blocks_of(a)
+    assert blocks.save(keys, b"datamore") == blocks.retain("chat", keys) == 2
+    before = a.metric(retained)
+    stand_by(a)
+    assert b.metric("orbitkv_cache_resident_blocks") == 2
+    assert (a.metric("orbitkv_retentions"), a.metric(retained)) == (1, before)
+    assert a.connect().release("chat") == 2
+    assert a.metric(retained) == 0
+
+
 def test_its_ssd_is_flushed(kv, disk):
     manager, keys = kv.manager(*ssd(disk)), [b"%d" % i for i in range(2000)]
     assert blocks_of(manager).save(keys, 2000 * b"data") == 2000

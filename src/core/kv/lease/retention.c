@@ -748,11 +748,11 @@ void oc_kv_retentions_init(struct oc_kv_retentions *all, struct oc_kv_store *sto
     }
 }
 
-void oc_kv_retentions_release_all(struct oc_kv_retentions *all) {
+void oc_kv_retentions_release_all(struct oc_kv_retentions *all, bool keeps_ordinary) {
     oc_list_each_safe (it, tmp, &all->all) {
         struct oc_kv_retention *r = OC_CONTAINER(it, struct oc_kv_retention, link);
 
-        if (r->saver != NULL) {
+        if (r->saver != NULL || (keeps_ordinary && r->kind == OC_KV_ORDINARY)) {
             continue;
         }
         if (r->kind == OC_KV_HANDOFF) {
@@ -761,6 +761,16 @@ void oc_kv_retentions_release_all(struct oc_kv_retentions *all) {
         OC_CHECK(end(all, r, true));
     }
     OC_CHECK(!let_go_some(all, SIZE_MAX));
+}
+
+void oc_kv_retentions_set_pinned(struct oc_kv_retentions *all, bool pinned) {
+    oc_list_each (it, &all->marks) {
+        const struct mark *m = OC_CONTAINER(it, struct mark, node.link);
+
+        if (pinned || m->holdings[OC_KV_HANDOFF] == 0) {
+            set_retained(all->store, m->node.code, pinned);
+        }
+    }
 }
 
 void oc_kv_retentions_clear(struct oc_kv_retentions *all) {

@@ -103,8 +103,11 @@ void oc_kv_retentions_init(struct oc_kv_retentions *all, struct oc_kv_store *sto
 void oc_kv_retentions_list(const struct oc_kv_retentions *all, enum oc_kv_retention_kind kind,
                            struct oc_buf *codes);
 /* Ends all at once, except the handoffs that are still being saved. The other handoffs are
- * displaced. */
-void oc_kv_retentions_release_all(struct oc_kv_retentions *all);
+ * displaced. With `keeps_ordinary`, it ends only handoffs. */
+void oc_kv_retentions_release_all(struct oc_kv_retentions *all, bool keeps_ordinary);
+/* Unpins the blocks that only ordinary retentions hold, so that they can migrate, or pins them
+ * again. The retentions go on. */
+void oc_kv_retentions_set_pinned(struct oc_kv_retentions *all, bool pinned);
 /* Ends all retentions at once. New ones may follow. */
 void oc_kv_retentions_clear(struct oc_kv_retentions *all);
 

@@ -56,12 +56,16 @@ uint64_t oc_kv_last_pass_ms(uint64_t timeout_ms) {
     return oc_min(LAST_PASS_MS, timeout_ms / 2);
 }
 
-void oc_kv_pooling_release_pins(struct oc_kv_pooling *p, struct oc_kv_retentions *all) {
+void oc_kv_pooling_release_pins(struct oc_kv_pooling *p, struct oc_kv_retentions *all,
+                                bool keeps_retentions) {
     OC_CHECK(p->stopping);
     oc_kv_retentions_list(all, OC_KV_HANDOFF, &p->urgent.all);
     oc_kv_retentions_list(all, OC_KV_ORDINARY, &p->urgent.all);
     p->urgent.end = p->urgent.all.len;
-    oc_kv_retentions_release_all(all);
+    oc_kv_retentions_release_all(all, keeps_retentions);
+    if (keeps_retentions) {
+        oc_kv_retentions_set_pinned(all, false);
+    }
 }
 
 /* Whether peers may evict for the blocks on SSD of the chain with this end. What engines use during

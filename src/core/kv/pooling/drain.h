@@ -45,8 +45,10 @@ void oc_kv_pooling_end_stop(struct oc_kv_pooling *p);
 void oc_kv_pooling_include_older(struct oc_kv_pooling *p, bool include);
 /* How much of a stop's time is kept for its last pass, which follows the engines' disconnection. */
 uint64_t oc_kv_last_pass_ms(uint64_t timeout_ms);
-/* In a stop: ends the retentions and handoffs, whose blocks go first. */
-void oc_kv_pooling_release_pins(struct oc_kv_pooling *p, struct oc_kv_retentions *all);
+/* In a stop: ends the retentions and handoffs, whose blocks go first. With `keeps_retentions`,
+ * those only unpin their blocks; see oc_kv_retentions_set_pinned. */
+void oc_kv_pooling_release_pins(struct oc_kv_pooling *p, struct oc_kv_retentions *all,
+                                bool keeps_retentions);
 /* Whether the drain has nothing more to offer, not even blocks that are pinned now. */
 bool oc_kv_pooling_is_drained(const struct oc_kv_pooling *p);
 /* About how much would stay behind if it ended now. That includes blocks that it will not offer. */
