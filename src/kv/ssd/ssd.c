@@ -471,8 +471,10 @@ void oc_kv_ssd_start(struct oc_kv_ssd *ssd, struct oc_loop *loop) {
 }
 
 bool oc_kv_ssd_is_flushed(const struct oc_kv_ssd *ssd) {
-    for (size_t i = 0; i < ssd->path_count; i++) {
-        if (ssd->paths[i].write.count > 0) {
+    for (const struct oc_kv_path *p = ssd->paths; p < ssd->paths + ssd->path_count; p++) {
+        bool has_due_work = !p->volume.paused && !oc_kv_volume_is_erased(&ssd->index, &p->volume);
+
+        if (p->writing || p->cleaner != OC_KV_CLEANER_IDLE || has_due_work) {
             return false;
         }
     }

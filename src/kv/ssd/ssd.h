@@ -66,7 +66,7 @@ bool oc_kv_ssd_path_fails(const struct oc_kv_ssd *ssd, size_t path, struct oc_er
 void oc_kv_ssd_start(struct oc_kv_ssd *ssd, struct oc_loop *loop);
 /* Whether every directory has erased and synced the blocks of all drops that the store knows. */
 bool oc_kv_ssd_is_erased(const struct oc_kv_ssd *ssd);
-/* Whether no block waits for its write, or is in one. */
+/* Whether no write and no cleaning is due or under way. */
 bool oc_kv_ssd_is_flushed(const struct oc_kv_ssd *ssd);
 /* Writes what is queued for up to 5 s, and calls `stopped` when no I/O is under way. With a stalled
  * disk that never happens. Nobody may be waiting for a read. */

@@ -7,7 +7,8 @@ import pytest
 from kvharness import wait_for
 from kvpeers import PATIENT, join, restored, wait_members
 from kvshared import Node, shared, wait_written
-from kvssd import empty_pool, ssd
+from kvssd import Faults, build_fault_library, empty_pool, ssd
+from test_deletion import ON_SSD, Prompt, WallClock, interleave
 
 from orbitkv import Keys
 from orbitkv.cli import _local
@@ -132,6 +133,25 @@ def test_its_ssd_is_flushed(kv, disk):
     stand_by(manager)
     manager.kill()
     assert manager.start().metric("orbitkv_ssd_resident_blocks") == 2000
+
+
+def test_a_slow_disk_finishes_its_erasure_and_records_the_last_uses(kv, disk):
+    clock = WallClock(kv)
+    faults = Faults(build_fault_library(kv.directory), kv.directory / "faults")
+    env = clock.env | faults.env
+    env["LD_PRELOAD"] = f"{clock.env['LD_PRELOAD']} {faults.env['LD_PRELOAD']}"
+    manager = kv.manager(*ssd(disk), "--max-age=160h", env=env)
+    used, dropped = Prompt("used", 0, 16), Prompt("dropped", 0, 16)
+    interleave(manager, used, dropped)
+    faults.on("slow_holes")
+    clock.set_hour(5)  # Uses are otherwise recorded only every 10 hours.
+    dropped.of(manager).drop()
+    assert used.is_served(manager)
+    stand_by(manager)
+    manager.kill()
+    assert dropped.traces(disk) == 0
+    clock.set_hour(162)
+    assert manager.start().metric(ON_SSD) == 16
 
 
 @pytest.mark.long
