@@ -14,8 +14,6 @@
 #define LEAVE_NS (3 * OC_NS_PER_S)
 /* Beyond the drain's timeout: for the flush, and for a catalog that no reachable peer may take. */
 #define EXTRA_NS (3 * OC_NS_PER_S)
-/* An engine's workers may outlive it for a moment. */
-#define WORKERS_NS OC_NS_PER_S
 /* Half of the time after which a client gives a request up by default. */
 #define HOLD_NS OC_NS_PER_S
 
@@ -71,7 +69,6 @@ static void check_migration(struct oc_kv_standby *s, uint64_t now_ns) {
     s->state = OC_KV_STANDBY_FLUSHING;
     s->deadline_ns = oc_min(now_ns + FLUSH_NS, s->drain_end_ns + EXTRA_NS);
     s->drain_end_ns = oc_kv_successors_deadline_ns(m, s->drain_end_ns);
-    s->workers_end_ns = now_ns + WORKERS_NS;
     oc_kv_cleanings_review(&m->cache.ssd.index, true);
 }
 
@@ -80,7 +77,8 @@ static bool is_flushed(const struct oc_kv_cache *c) {
            (oc_kv_shared_pending(&c->shared) == 0 || oc_kv_shared_problem(&c->shared) != NULL);
 }
 
-/* An engine that is still connected must learn of every drop, so the manager then stays. */
+/* An engine that is still connected must learn of every drop, so the manager then stays. The
+ * workers of one that has ended may take seconds to exit. */
 static void check_flush(struct oc_kv_standby *s, uint64_t now_ns) {
     struct oc_kv_manager *m = s->manager;
     struct oc_kv_members *members = m->transfer.members;
@@ -103,7 +101,7 @@ static void check_flush(struct oc_kv_standby *s, uint64_t now_ns) {
         oc_kv_dropper_leave(&m->dropper);
         oc_kv_engines_set_access(&m->engines, OC_KV_ENGINES_WAIT);
         oc_kv_members_leave(members);
-    } else if (now_ns >= s->workers_end_ns) {
+    } else if (now_ns >= s->deadline_ns) {
         become_ready(s, now_ns);
     }
 }

@@ -19,7 +19,6 @@ struct oc_kv_standby {
     } state;
     struct oc_timer timer;
     uint64_t drain_end_ns, deadline_ns; /* the second is of the present state */
-    uint64_t workers_end_ns;            /* until then it waits for connections to close */
     uint64_t hold_end_ns;               /* of the engines' requests, after it has returned */
     uint64_t count;                     /* how often it has become ready */
     bool has_left;                      /* etcd, and has not begun to return */

@@ -1,6 +1,7 @@
 """A manager whose container may end: it saves its blocks and leaves etcd, but keeps its pool."""
 
 import signal
+import threading
 import time
 
 import pytest
@@ -112,6 +113,19 @@ def test_it_returns_by_itself_and_stays_for_a_connected_engine(kv):
     a.kill()
     assert b.post("/cache/drop?namespace=all")[0] == 200
     assert restored(blocks_of(b), [b"key"]) == b""
+
+
+@pytest.mark.long
+def test_it_says_goodbye_after_a_worker_that_is_slow_to_exit(kv):
+    a, b = pair(kv)
+    worker = a.connect()
+    # As a killed process with much pinned memory, whose connection outlasts its parent.
+    exiting = threading.Timer(2.5, worker.close)
+    exiting.start()
+    stand_by(a, disconnect=False)
+    exiting.join()
+    assert _local.ask(a.socket).facts["on_standby"]
+    b.wait_metric(MEMBERS, 1)
 
 
 def test_retained_blocks_migrate_and_stay_retained(kv):
