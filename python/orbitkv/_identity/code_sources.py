@@ -21,7 +21,7 @@ from typing import Any
 
 from .._client.errors import Error
 from .label import Package
-from .libraries import ENGINES, is_library, spec_of, version_of
+from .libraries import ENGINES, has_distribution, is_library, spec_of, version_of
 from .model import digest
 
 # transformers copies a model's own files into this package, beside those of other models.
@@ -130,7 +130,7 @@ class Sources:
             described = self._of_package(package)
             if described.digest not in found:
                 found.append(described.digest)
-            if described.version or package in _FRAMEWORKS:
+            if package in _FRAMEWORKS or has_distribution(package):
                 return [], ""
             return _files_of(module), package
         if not spec.has_location:

@@ -78,14 +78,25 @@ def _is_of_python(file: str) -> bool:
 def _is_installed(package: str, file: str) -> bool:
     for distribution in importlib.metadata.distributions(name=package):
         metadata = distribution.read_text("METADATA") or distribution.read_text("PKG-INFO") or ""
-        if _MAKERS[package] not in metadata.lower():
-            continue
-        for place in _places_of(package, distribution):
-            if Path(file).is_relative_to(place):
-                return True
-            if Path(file).resolve().is_relative_to(place.resolve()):
-                return True
+        if _MAKERS[package] in metadata.lower() and _has_file(distribution, package, file):
+            return True
     return False
+
+
+def has_distribution(package: str) -> bool:
+    """Whether one has installed the package that an import gives, and not just one of its name."""
+    if (file := _file_of(package)) is None:
+        return False
+    providers = [each for each, names in _provided_names(tuple(sys.path)) if package in names]
+    providers += importlib.metadata.distributions(name=package)
+    return any(_has_file(each, package, file) for each in providers)
+
+
+def _has_file(distribution: importlib.metadata.Distribution, package: str, file: str) -> bool:
+    return any(
+        Path(file).is_relative_to(place) or Path(file).resolve().is_relative_to(place.resolve())
+        for place in _places_of(package, distribution)
+    )
 
 
 def _places_of(package: str, distribution: importlib.metadata.Distribution) -> Iterator[Path]:

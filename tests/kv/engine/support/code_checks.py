@@ -109,12 +109,13 @@ def check_helpers():
             assert packaged(user, *names, "1.0", 2) != first, "a patch"
             assert packaged(user, *names, "1.1", 1) != first, "other compiled code"
 
-    def indirect(factor):
-        files = {"own.py": LAYER.format("steps"), "steps/__init__.py": "from .first import *"}
-        files |= {"steps/first.py": "from other import FACTOR", "other.py": f"FACTOR = {factor}"}
+    def indirect(name, factor):
+        files = {"own.py": LAYER.format(name), f"{name}/__init__.py": "from .first import *"}
+        files |= {f"{name}/first.py": "from other import FACTOR", "other.py": f"FACTOR = {factor}"}
         return installed(files, "own")
 
-    assert indirect(1) == indirect(1) != indirect(2)
+    for name in "steps", "kernels":  # An installed distribution has the second name too.
+        assert indirect(name, 1) == indirect(name, 1) != indirect(name, 2), name
     traced = {"own.py": LAYER.format("sentry_sdk")}
     assert installed(traced, "own") == installed(traced | {"sentry_sdk/__init__.py": ""}, "own")
 
