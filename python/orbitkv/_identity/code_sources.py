@@ -38,10 +38,13 @@ _FILES_PER_TASK = 64
 
 
 class Sources:
-    """It reads each module once, and leaves out `libraries` and Python's own modules."""
+    """It reads each module once, and leaves out `libraries` and Python's own modules.
 
-    def __init__(self, libraries: Collection[str]) -> None:
-        self._libraries = libraries
+    It raises for a file that has been written since `loaded_before_ns`.
+    """
+
+    def __init__(self, libraries: Collection[str], loaded_before_ns: int | None = None) -> None:
+        self._libraries, self._loaded_before_ns = libraries, loaded_before_ns
         self.packages: dict[str, Package] = {}  # those that it has read
         self.imported_libraries: set[str] = set()  # the modules that it has left out
         self._modules: dict[str, str] = {}
@@ -79,8 +82,8 @@ class Sources:
         if name not in self.packages:
             spec, version = spec_of(name), version_of(name)
             roots = spec.submodule_search_locations if spec else None
-            files = digest([version, [of_folder(root) for root in roots or ()]])
-            self.packages[name] = Package(name, version, files)
+            folders = [of_folder(root, "", self._loaded_before_ns) for root in roots or ()]
+            self.packages[name] = Package(name, version, digest([version, folders]))
         return self.packages[name]
 
     def _of_package_with_imports(self, name: str, files: Sequence[Path]) -> str:
@@ -101,7 +104,7 @@ class Sources:
             path, home = pending.popleft()  # `home` is empty outside a package.
             if home and parsed_bytes > _MAX_PARSED_BYTES:
                 continue
-            source = path.read_bytes()
+            source = _read(path, self._loaded_before_ns)
             if home:
                 parsed_bytes += len(source)
             else:
@@ -167,24 +170,27 @@ def _files_at(base: Path) -> list[Path]:
 def of_folder(folder: str | Path, without: str = "", loaded_before_ns: int | None = None) -> str:
     """Of the Python files below it, except for its entry `without` and editors' hidden ones.
 
-    It raises if one has been written since `loaded_before_ns`. The change time would also move
-    when an installer links the file into another environment.
+    It raises if one has been written since `loaded_before_ns`.
     """
 
     def hash_files(names: list[str]) -> list[str]:
-        hashes = []
-        for name in names:
-            with open(os.path.join(folder, name), "rb", buffering=0) as file:
-                hashes.append(hashlib.sha256(file.readall()).hexdigest())
-                written_ns = os.fstat(file.fileno()).st_mtime_ns
-            if loaded_before_ns and loaded_before_ns <= written_ns <= time.time_ns():
-                raise Error(f"{file.name!r} has changed while the engine was starting")
-        return hashes
+        sources = (_read(os.path.join(folder, name), loaded_before_ns) for name in names)
+        return [hashlib.sha256(source).hexdigest() for source in sources]
 
     names = list(_python_files(os.path.realpath(folder), without, ()))
     tasks = [names[i : i + _FILES_PER_TASK] for i in range(0, len(names), _FILES_PER_TASK)]
     with ThreadPoolExecutor(_READ_THREADS) as pool:
         return digest([names, [each for hashes in pool.map(hash_files, tasks) for each in hashes]])
+
+
+def _read(path: str | Path, loaded_before_ns: int | None) -> bytes:
+    """The change time would also move when an installer links the file into another environment."""
+    with open(path, "rb", buffering=0) as file:
+        source = file.readall()
+        written_ns = os.fstat(file.fileno()).st_mtime_ns
+    if loaded_before_ns and loaded_before_ns <= written_ns <= time.time_ns():
+        raise Error(f"{str(path)!r} has changed while the engine was starting")
+    return source
 
 
 def _python_files(folder: str, without: str, parents: tuple[str, ...]) -> Iterator[str]:

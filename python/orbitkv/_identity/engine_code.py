@@ -37,7 +37,7 @@ def describe_engine(
     """
     try:
         found = {Package(engine, version, files_of(engine, loaded_before_ns))}
-        sources = Sources(LIBRARIES)
+        sources = Sources(LIBRARIES, loaded_before_ns)
         for name in extensions:
             module = name.partition(":")[0].strip()
             if not is_library(module, LIBRARIES) and (files := sources.of_import(module)):

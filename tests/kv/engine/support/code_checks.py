@@ -179,6 +179,18 @@ def check_engines():
     assert packages({}, since_ns=started_ns) != packages({}, since_ns=started_ns)
     assert packages({}, since_ns=time.time_ns() + 60 * 10**9) == plain
 
+    def after_writing(name):
+        with on_path(engine | plugin) as folder:
+            for path in folder.rglob("*.py"):
+                if path != folder / name:
+                    os.utime(path, (1, 1))
+            importlib.import_module("motor")
+            return describe_engine("motor", "1", plugins_in("motor.plugins", None), started_ns)
+
+    assert after_writing("nothing") == packages(plugin)
+    for name in "tuning/__init__.py", "other.py":
+        assert after_writing(name) != after_writing(name), name
+
 
 def check_compilation():
     """After a break of its graph, torch.compile() adds functions to the layer's module."""

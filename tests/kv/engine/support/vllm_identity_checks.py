@@ -94,6 +94,9 @@ def check_plugins_and_workers():
     with mock.patch.object(sys, "path", [*sys.path, str(folder)]):
         for source in "FACTOR = 1", "FACTOR = 2":
             (folder / "tuning.py").write_text(source)
+            with is_private("has changed while the engine was starting"):
+                identity(plain)
+            os.utime(folder / "tuning.py", (1, 1))
             assert identity(plain, without) == found[0]
             assert identity(plain) == identity(plain)
             found += identity(plain), identity(with_worker, without)
