@@ -6,8 +6,11 @@ A published release without plug-ins adds nothing to the identity.
 from __future__ import annotations
 
 import importlib.metadata
+import os
 import sys
+import time
 from collections.abc import Collection, Iterable, Sequence
+from pathlib import Path
 
 from .code_identity import LIBRARIES, unknown_code
 from .code_sources import Sources, of_folder
@@ -18,6 +21,8 @@ from .published import PUBLISHED
 
 # A build writes its commit and its version into this file.
 _GENERATED = "_version.py"
+# The kernel sets this flag of a process at fork(), and clears it at exec().
+_PF_FORKNOEXEC = 0x40
 
 _digests: dict[tuple[str, ...], str] = {}
 
@@ -36,6 +41,8 @@ def describe_engine(
     A file that was written after `loaded_before_ns` may not be the one that the engine runs.
     """
     try:
+        if loaded_before_ns:
+            loaded_before_ns = max(loaded_before_ns, _imports_began_ns())
         found = {Package(engine, version, files_of(engine, loaded_before_ns))}
         sources = Sources(LIBRARIES, loaded_before_ns)
         for name in extensions:
@@ -45,6 +52,22 @@ def describe_engine(
     except Exception as error:  # It reads packages of any kind.
         return frozenset([Package(engine, version, unknown_code(error))])
     return frozenset(found)
+
+
+def _imports_began_ns() -> int:
+    """This process has imported nothing earlier. 0 if unknown, as after a fork.
+
+    Ray can install a worker's packages after another host has configured the engine.
+    """
+    try:
+        fields = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()
+    except OSError:
+        return 0
+    flags, start_ticks = int(fields[6]), int(fields[19])
+    if flags & _PF_FORKNOEXEC:
+        return 0
+    boot_ns = time.time_ns() - time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+    return boot_ns + start_ticks * 10**9 // os.sysconf("SC_CLK_TCK")
 
 
 def files_of(engine: str, loaded_before_ns: int | None = None) -> str:

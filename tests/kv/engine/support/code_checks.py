@@ -5,6 +5,7 @@ import functools
 import importlib
 import os
 import shutil
+import subprocess
 import sys
 import threading
 import time
@@ -190,6 +191,25 @@ def check_engines():
     assert after_writing("nothing") == packages(plugin)
     for name in "tuning/__init__.py", "other.py":
         assert after_writing(name) != after_writing(name), name
+
+
+def check_a_worker_that_is_installed_late():
+    """A new process runs the files that it finds, but a forked one can have older imports."""
+    script = """
+import os, sys, motor
+from orbitkv._identity.engine_code import describe_engine
+if os.fork():
+    os.wait()
+(found,) = describe_engine("motor", "1", (), int(sys.argv[1]))
+print(found.digest.startswith("unknown"), flush=True)
+os._exit(0)
+"""
+    now_ns = time.time_ns()
+    with on_path({"motor/__init__.py": ""}) as folder:
+        os.utime(folder / "motor/__init__.py", ns=(now_ns, now_ns - 10**9))
+        command = [sys.executable, "-c", script, str(now_ns - 60 * 10**9)]
+        are_private = subprocess.check_output(command, cwd=folder, text=True).split()
+    assert are_private == ["True", "False"], are_private
 
 
 def check_compilation():
@@ -382,6 +402,7 @@ check_sources()
 check_helpers()
 check_a_librarys_name_exempts_no_hook_and_no_layer()
 check_engines()
+check_a_worker_that_is_installed_late()
 check_compilation()
 check_files_that_change_after_the_import()
 check_transformers()
