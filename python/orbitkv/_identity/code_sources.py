@@ -80,9 +80,8 @@ class Sources:
     def _of_package(self, name: str) -> Package:
         """The version stands for compiled code."""
         if name not in self.packages:
-            spec, version = spec_of(name), version_of(name)
-            roots = spec.submodule_search_locations if spec else None
-            folders = [of_folder(root, "", self._loaded_before_ns) for root in roots or ()]
+            version = version_of(name)
+            folders = [of_folder(root, "", self._loaded_before_ns) for root in _roots_of(name)]
             self.packages[name] = Package(name, version, digest([version, folders]))
         return self.packages[name]
 
@@ -151,12 +150,18 @@ class Sources:
         return self._imports[key]
 
 
+def _roots_of(package: str) -> list[str]:
+    """An editable install of setuptools adds a placeholder to the path of a namespace package."""
+    spec = spec_of(package)
+    roots = spec.submodule_search_locations if spec else None
+    return [root for root in roots or () if not root.endswith(".__path_hook__")]
+
+
 def _files_of(module: str) -> list[Path]:
     """Those that its import runs. The module is a package, or part of one."""
     package, *below = module.split(".")
-    spec = spec_of(package)
     found = []
-    for root in (spec.submodule_search_locations if spec else None) or ():
+    for root in _roots_of(package):
         for depth in range(len(below) + 1):
             found += _files_at(Path(root, *below[:depth]))
     return found

@@ -176,6 +176,15 @@ def check_engines():
         importlib.import_module("motor")
         assert describe_engine("motor", "1") == plain
 
+    def namespace_package(*placeholders):
+        with on_path(engine | {"tuning/patches.py": ""}) as folder:
+            importlib.import_module("motor")
+            spec = importlib.import_module("tuning").__spec__
+            spec.submodule_search_locations = [str(folder / "tuning"), *placeholders]
+            return describe_engine("motor", "1", ["tuning.patches:register"])
+
+    assert namespace_package("__editable__.tuning-1.0.finder.__path_hook__") == namespace_package()
+
     started_ns = time.time_ns() - 10**9
     assert packages({}, since_ns=started_ns) != packages({}, since_ns=started_ns)
     assert packages({}, since_ns=time.time_ns() + 60 * 10**9) == plain
