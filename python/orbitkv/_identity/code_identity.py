@@ -10,6 +10,7 @@ from __future__ import annotations
 import collections
 import enum
 import functools
+import hashlib
 import logging
 import os
 import sys
@@ -27,12 +28,15 @@ from .label import Label, Package
 from .libraries import ENGINES, is_library, spec_of, version_of
 from .model import digest
 from .model_code import Addition, foreign_code, is_from
+from .published import PUBLISHED_ACTIVATIONS
 from .unknown import Unknown, unknown
 from .weight_checksum import is_readable, tensor_checksums
 from .weight_signs import modules_of
 
 # The engines' built-in models take some encoders from the first two.
 MODEL_LIBRARIES = ("timm", "transformers")
+# Many built-in encoders take nothing but an activation function, so this file counts by itself.
+_ACTIVATIONS = "transformers.activations"
 # These decorate the methods of the others.
 _DECORATORS = ("contextlib", "kernels", "typing_extensions")
 # A name is not enough to be one of these; see is_library().
@@ -53,8 +57,11 @@ class Code(NamedTuple):
     packages: frozenset[Package] = frozenset()  # what those digests cover, for the label
 
 
-def describe_code(models: Sequence[Any], is_built_in: bool) -> Code:
-    """`is_built_in` is false if the engine runs the model through transformers."""
+def describe_code(models: Sequence[Any], is_built_in: bool, has_encoder: bool = False) -> Code:
+    """`is_built_in` is false if the engine runs the model through transformers.
+
+    `has_encoder` counts an encoder's activation functions even if another process runs them.
+    """
     modules = modules_of(models)
     delegates = [vars(each).get(name) for each in modules.values() for name in _DELEGATES]
     classes = {type(each) for each in (*modules.values(), *delegates)}
@@ -65,7 +72,10 @@ def describe_code(models: Sequence[Any], is_built_in: bool) -> Code:
         used |= sources.imported_libraries
         if own or not is_built_in:
             used.add("transformers")
-        libraries = _describe_libraries(used)
+        libraries = _describe_libraries(used - {_ACTIVATIONS})
+        has_transformers = any(each.name == "transformers" for each in libraries)
+        if (has_encoder or _ACTIVATIONS in used) and not has_transformers:
+            libraries += _describe_activations()
         packages = frozenset([*libraries, *sources.packages.values()])
         return Code(own, frozenset(each.digest for each in libraries), packages)
     except Exception as error:  # It reads objects and files of any kind.
@@ -135,6 +145,16 @@ def _describe_libraries(used_modules: Iterable[str]) -> list[Package]:
                 model = root / "models" / below[1]  # In timm, a model is a single file.
                 folders.add((package, model if model.is_dir() else model.parent))
     return [Package(name, version_of(name), of_folder(each, "models")) for name, each in folders]
+
+
+def _describe_activations() -> list[Package]:
+    """Empty for the published file."""
+    spec = spec_of("transformers")
+    assert spec and spec.submodule_search_locations
+    source = Path(spec.submodule_search_locations[0], "activations.py").read_bytes()
+    if (found := hashlib.sha256(source).hexdigest()[:32]) == PUBLISHED_ACTIVATIONS:
+        return []
+    return [Package("transformers", version_of("transformers"), found)]
 
 
 class _Values:

@@ -27,3 +27,6 @@ PUBLISHED = {
     "vllm 0.35.0": "227e7f3c65eedf13519bab222dd71a61",
     "vllm 0.36.0": "7e158b413021786787eab4c04fb6f043",
 }
+
+# Of transformers/activations.py, which is equal in the releases above.
+PUBLISHED_ACTIVATIONS = "5b20c0a3625edc0001a98f09ce3c6b5b"

@@ -85,7 +85,9 @@ def engine_identity(
 def _code(label: Label, loaded_after_ns: int | None) -> dict[str, str]:
     models = WEIGHTS.scheduler.target_models() if WEIGHTS.scheduler else []
     is_built_in = not any(type(each).__module__.endswith(".transformers") for each in models)
-    of_model = identity_of_ranks([describe_code(models, is_built_in)], 1, label)
+    # Decode servers and later pipeline stages build no encoder, but their pages depend on it.
+    has_encoder = runtime_context.process_model_config().is_multimodal
+    of_model = identity_of_ranks([describe_code(models, is_built_in, has_encoder)], 1, label)
     version = importlib.metadata.version("sglang")
     packages = describe_engine("sglang", version, _plugins(), loaded_after_ns)
     return of_model | identity_of_engine([packages], label)

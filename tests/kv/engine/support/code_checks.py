@@ -271,6 +271,26 @@ def check_transformers():
     assert original == found[0] != found[1] != found[2]
 
 
+def check_activations():
+    """An encoder's activation function does not bring in the rest of transformers."""
+    from transformers import activations
+
+    encoder = torch.nn.Sequential(activations.ACT2FN["gelu_pytorch_tanh"])
+    assert identity(encoder) == {}
+    (copy := FOLDER / "upgraded").mkdir()
+    shutil.copy(activations.__file__, copy)
+    (copy / "trainer.py").write_text("patched")
+    spec = sys.modules["transformers"].__spec__
+    with mock.patch.object(spec, "submodule_search_locations", [str(copy)]):
+        found = [identity(encoder)]
+        for source in "patched", "patched again":
+            (copy / "activations.py").write_text(source)
+            found.append(identity(encoder))
+        assert identity(layers()) == {}
+        assert identity_of_ranks([describe_code([layers()], True, has_encoder=True)], 1) == found[2]
+    assert {} == found[0] != found[1] != found[2] != {}
+
+
 class Steering:
     def __init__(self, vector):
         self.vector = vector
@@ -415,6 +435,7 @@ check_a_worker_that_is_installed_late()
 check_compilation()
 check_files_that_change_after_the_import()
 check_transformers()
+check_activations()
 check_captured_values()
 check_later_changes()
 check_a_busy_engine_walks_its_model_only_after_an_edit()

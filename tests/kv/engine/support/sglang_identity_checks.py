@@ -13,11 +13,15 @@ from sglang_pools import attach
 
 # isort: split
 from released.sglang._identity import engine_identity as released
+from sglang.srt import runtime_context
 from sglang.srt.environ import EnvField, envs
 from sglang.srt.mem_cache.device_pool_info import MambaStateBufferInfo
 from sglang.srt.server_args import ServerArgs
+from transformers.activations import ACT2FN
 
-from orbitkv.sglang import _memory
+from orbitkv._identity import code_identity
+from orbitkv._identity.label import Label
+from orbitkv.sglang import _identity, _memory
 from orbitkv.sglang._identity import engine_identity
 from orbitkv.sglang._settings import ARGUMENTS, ENVIRONMENT
 
@@ -88,6 +92,21 @@ with mock.patch.object(sys, "path", [*sys.path, str(plugins)]):
         assert identities({"SGLANG_PLUGINS": "orbitkv"})[0] == distinct[0]
         distinct.append(identities()[0])
 assert len(set(distinct)) == len(distinct), distinct
+
+
+def code_of_image_model(*layers):
+    scheduler = mock.Mock(target_models=lambda: [torch.nn.Sequential(*layers)])
+    with (
+        mock.patch.object(_identity.WEIGHTS, "scheduler", scheduler),
+        mock.patch.object(runtime_context.process_model_config(), "is_multimodal", True),
+    ):
+        return _identity._code(Label(), None)
+
+
+# A decode server, or a later pipeline stage, has no vision tower.
+assert code_of_image_model(ACT2FN["silu"]) == code_of_image_model() == {}
+with mock.patch.object(code_identity, "PUBLISHED_ACTIVATIONS", "of another release"):
+    assert code_of_image_model(ACT2FN["silu"]) == code_of_image_model() != {}
 
 
 def with_file(setting, name, contents):
