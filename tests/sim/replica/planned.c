@@ -34,6 +34,12 @@ static void stop(struct sim_node *n) {
     await(n, false);
 }
 
+static void kill_node(struct sim_node *n) {
+    sim.errors_until_ns = in_ms(sim_failover_ms());
+    sim_node_kill(n);
+    sim_world_run(sim_failover_ms());
+}
+
 /* The nodes get their signals at about the same time. */
 static void stop_some(uint64_t count) {
     for (; count > 0; count--) {
@@ -280,6 +286,47 @@ void join_beside_a_read_only_node(void) {
     settle();
 }
 
+static void expect_same_member(const struct sim_node *n) {
+    if (status_of(n).rejoins > 0) {
+        sim_fail(SIM_NO_MISS, "%s was removed with the only copies", n->id);
+    }
+}
+
+/* The time for its restart begins when it shuts down, however long it has been out by then. */
+void restart_a_read_only_node_beside_a_join(void) {
+    struct sim_node *n = &sim.nodes[1];
+
+    sim.idle = true;
+    sim_world_run(1000);
+    oc_replica_set_writable(n->replica, false);
+    sim_world_run(2000);
+    start_and_wait(&sim.nodes[0]);
+    sim_world_run(sim.replace_ms + 5000);
+    stop(n);
+    sim_world_run(sim.replace_ms / 2);
+    start_and_wait(n);
+    settle();
+    expect_same_member(n);
+}
+
+/* Once node 2 has shut down without a whole handover, the crashed node has the only copies. */
+void join_beside_a_crash_and_a_stop(void) {
+    sim.idle = true;
+    sim_world_run(1000);
+    kill_node(&sim.nodes[1]);
+    sim.full = true;
+    stop(&sim.nodes[2]);
+    sim.full = false;
+    start(&sim.nodes[0]);
+    sim_world_run(sim.replace_ms + 5000);
+    start(&sim.nodes[1]);
+    start(&sim.nodes[2]);
+    settle();
+    if (sim.declines > 0) {
+        expect_same_member(&sim.nodes[1]);
+    }
+}
+
 /* The rate limit makes the copies last for much longer than it takes to find a node too slow. Each
  * one congests the joiner for a while. */
 void join_slowly(void) {
@@ -320,12 +367,6 @@ void scale_in_and_out(void) {
         start_and_wait(&sim.nodes[i]);
         expect_owner(&sim.nodes[i]);
     }
-}
-
-static void kill_node(struct sim_node *n) {
-    sim.errors_until_ns = in_ms(sim_failover_ms());
-    sim_node_kill(n);
-    sim_world_run(sim_failover_ms());
 }
 
 /* The replacement restores the second copies at once, so the next crash loses nothing. */

@@ -94,6 +94,8 @@ void drain_a_slow_node(void);
 void replace_a_slow_node(void);
 void join_beside_a_briefly_slow_node(void);
 void join_beside_a_read_only_node(void);
+void restart_a_read_only_node_beside_a_join(void);
+void join_beside_a_crash_and_a_stop(void);
 void join_slowly(void);
 void scale_in_permanently(void);
 void scale_in_and_out(void);

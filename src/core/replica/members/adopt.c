@@ -104,7 +104,7 @@ static void review_peer(struct oc_members *m, struct peer *peer, const struct oc
         peer->progress.reset_at = peer->progress.overflow = 0;
     }
     if (!same || next->row.up) {
-        peer->down_ns = 0;
+        peer->down_ns = peer->off_ns = 0;
         peer->forgotten = false;
     }
     /* Our hints for it were not among those that we have handed over. */

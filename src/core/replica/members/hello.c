@@ -187,6 +187,10 @@ static void watch(struct oc_members *m, struct peer *peer, uint64_t step_ns) {
     if (oc_is_member(peer) && !oc_is_up(peer) && oc_is_up(m->self) &&
         m->standing.trouble == OC_TROUBLE_NONE) {
         peer->down_ns += step_ns;
+        peer->off_ns += step_ns;
+    }
+    if (!oc_has_shut_down(peer)) {
+        peer->off_ns = 0;
     }
     if (m->r->layout == NULL || !m->r->layout->changing) {
         peer->aside_ns = 0;

@@ -34,6 +34,7 @@ struct peer {
     bool legacy;               /* it does not replicate */
     bool forgotten;            /* an operator has told this node to have it removed */
     uint64_t down_ns;          /* for how long it has been out while this node served */
+    uint64_t off_ns;           /* ... since it shut down, which may be long after it went out */
     uint64_t aside_ns;         /* ... and aside, in all, since the pending change began */
 
     /* Our hellos: */

@@ -62,16 +62,16 @@ static bool left_a_copy(const struct oc_table *t, uint64_t epoch) {
 
 /* A member that has shut down and kept values gets the time for a restart, and then loses them. */
 bool oc_removal_is_allowed(const struct oc_members *m, bool in_time) {
-    uint64_t epoch = 0; /* the last in which an owner went out with values that count */
+    uint64_t epoch = 0; /* the last in which an owner went out without handing its values over */
+    bool lapsed = true; /* all such owners have had that time */
 
     oc_known_each (peer, m) {
-        bool lapsed = oc_has_shut_down(peer) && (in_time || is_overdue(m, peer->down_ns));
-
-        if (is_absent_owner(peer->row) && !lapsed && !oc_has_handed_over(m, peer)) {
+        if (is_absent_owner(peer->row) && !oc_has_handed_over(m, peer)) {
             epoch = oc_max(epoch, peer->row->out_epoch);
+            lapsed = lapsed && oc_has_shut_down(peer) && (in_time || is_overdue(m, peer->off_ns));
         }
     }
-    return !oc_any_up_has(m, OC_HELLO_HIDES) && (epoch == 0 || left_a_copy(m->table, epoch));
+    return !oc_any_up_has(m, OC_HELLO_HIDES) && (lapsed || left_a_copy(m->table, epoch));
 }
 
 /* One that has stepped aside first finishes its writes. An owner then gets some time to recover. */
