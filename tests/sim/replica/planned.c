@@ -248,10 +248,7 @@ void drain_a_slow_node(void) {
     slow->store_delay_ns = 0; /* it may join again */
 }
 
-void replace_a_slow_node(void) {
-    struct sim_node *slow = &sim.nodes[1];
-
-    slow_down_until_aside(slow);
+static void join_beside_the_slow_node(void) {
     start(&sim.nodes[0]);
     for (uint64_t end_ns = in_ms(sim.replace_ms + SETTLE_MS); !sim.nodes[0].owner;) {
         if (sim_world.now_ns > end_ns) {
@@ -259,6 +256,26 @@ void replace_a_slow_node(void) {
         }
         sim_world_run(100);
     }
+}
+
+void replace_a_slow_node(void) {
+    struct sim_node *slow = &sim.nodes[1];
+
+    slow_down_until_aside(slow);
+    join_beside_the_slow_node();
+    slow->store_delay_ns = 0;
+}
+
+/* The join has removed the slow node, which is too slow to join again, or cannot write by now. */
+void drain_a_replaced_node(void) {
+    struct sim_node *slow = &sim.nodes[1];
+
+    slow_down_until_aside(slow);
+    join_beside_the_slow_node();
+    sim_world_run(sim_below(30000));
+    oc_replica_set_writable(slow->replica, sim_chance(0.5));
+    OC_CHECK(sim_node_drain(slow));
+    await(slow, false);
     slow->store_delay_ns = 0;
 }
 

@@ -92,6 +92,7 @@ void return_after_an_overflow(void);
 void return_after_overflows_in_turn(void);
 void drain_a_slow_node(void);
 void replace_a_slow_node(void);
+void drain_a_replaced_node(void);
 void join_beside_a_briefly_slow_node(void);
 void join_beside_a_read_only_node(void);
 void restart_a_read_only_node_beside_a_join(void);

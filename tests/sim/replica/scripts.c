@@ -561,6 +561,7 @@ const struct script sim_scripts[] = {
     SCRIPT(cut_off_as_a_drain_ends, 1, 3, REMOVES),
     SCRIPT(cut_off_as_a_drain_ends, 2, 3, REMOVES),
     SCRIPT(cut_off_with_open_writes, 3, 3, 0),
+    SCRIPT(drain_a_replaced_node, 3, 3, 0),
     SCRIPT(drain_a_slow_node, 3, 3, 0),
     SCRIPT(drain_after_drain, 1, 4, 0),
     SCRIPT(drain_as_a_join_ends, 1, 2, 0),

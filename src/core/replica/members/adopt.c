@@ -49,10 +49,7 @@ static bool review_membership(struct oc_members *m, const struct oc_table *t) {
                   (oc_is_member(m->self) && oc_desired_row(m)->role == OC_ROLE_DRAINING);
 
     if (!forks && (drains || (listed && next->row.role == OC_ROLE_REMOVED))) {
-        if (!m->drained) {
-            oc_members_log(m, false, "this node has finished its drain", OC_SPAN_EMPTY);
-        }
-        m->drained = true;
+        oc_self_end_drain(m);
     } else if (listed) {
         oc_self_invalidate(m);
         if (forks) { /* The other members must not count on its hints. */

@@ -437,6 +437,8 @@ bool oc_self_table_is_known(const struct oc_members *m);
 uint64_t oc_self_fence(struct oc_members *m);
 /* The writes that this node coordinates fail, because it may have missed later ones. */
 void oc_self_end_writes(struct oc_members *m);
+/* This node is no member any more, and will exit. */
+void oc_self_end_drain(struct oc_members *m);
 /* Every entry so far is invalid. */
 void oc_self_invalidate(struct oc_members *m);
 /* Hints for this node are lost. They may be later than the writes and hints that are under way. */

@@ -277,14 +277,33 @@ static void choose_fallback(struct oc_members *m) {
                    OC_SPAN_EMPTY);
 }
 
-static void update_desired_row(struct oc_members *m, uint64_t now_ns) {
+/* A join must end first, unless this node has stepped aside and so may never finish it. If it
+ * resumes before it is removed, the next table makes it a joiner again. */
+static void begin_drain(struct oc_members *m) {
     struct oc_row *desired = oc_desired_row(m);
-    struct poll p = take_poll(m);
+    bool gives_up = desired->role == OC_ROLE_JOINING && oc_has_stopped(desired) &&
+                    m->stop_by_ns == 0 && oc_has_table(m);
 
-    /* Not while it joins: the join must end first. */
-    if (m->drain_due && desired->role == OC_ROLE_FULL && oc_is_member(m->self)) {
+    if (oc_is_member(m->self) && (desired->role == OC_ROLE_FULL || gives_up)) {
         desired->role = OC_ROLE_DRAINING;
         oc_self_announce(m);
+    } else if (gives_up) {
+        oc_self_end_drain(m); /* it has been removed already */
+    }
+}
+
+void oc_self_end_drain(struct oc_members *m) {
+    if (!m->drained) {
+        oc_members_log(m, false, "this node has finished its drain", OC_SPAN_EMPTY);
+    }
+    m->drained = true;
+}
+
+static void update_desired_row(struct oc_members *m, uint64_t now_ns) {
+    struct poll p = take_poll(m);
+
+    if (m->drain_due) {
+        begin_drain(m);
     }
     if (oc_self_is_as_desired(m) && p.known && now_ns < atomic_load(&m->r->fresh_ns)) {
         catch_up(m, &p);
