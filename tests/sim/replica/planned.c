@@ -225,6 +225,26 @@ static struct oc_replica_status status_of(const struct sim_node *n) {
     return status;
 }
 
+/* The rate limit makes the copies last until the node has gone again. */
+void restart_during_copies_after_an_overflow(void) {
+    struct sim_node *n = &sim.nodes[1];
+
+    sim.bytes_per_second = (uint64_t)sim.keys * 128;
+    stop_until_hints_overflow(n);
+    sim.idle = true;
+    sim_world_run(1000);
+    start(n);
+    sim_world_run(2000);
+    if (sim_chance(0.5)) {
+        stop(n);
+    } else {
+        sim_node_kill(n);
+    }
+    sim_world_run(sim_below(sim_chance(0.5) ? 100 : 8000));
+    start(n);
+    settle();
+}
+
 static void slow_down_until_aside(struct sim_node *n) {
     sim.no_lists = true;
     n->store_delay_ns = 600 * SIM_MS;

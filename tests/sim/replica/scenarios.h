@@ -90,6 +90,7 @@ void replace_full_nodes_in_turn(void);
 void restart_a_full_node_beside_a_join(void);
 void return_after_an_overflow(void);
 void return_after_overflows_in_turn(void);
+void restart_during_copies_after_an_overflow(void);
 void drain_a_slow_node(void);
 void replace_a_slow_node(void);
 void drain_a_replaced_node(void);

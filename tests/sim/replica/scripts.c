@@ -651,6 +651,7 @@ const struct script sim_scripts[] = {
     SCRIPT(restart_beside_a_dead_node, 2, 3, 0),
     SCRIPT(restart_beside_a_dead_node, 3, 3, 0),
     SCRIPT(restart_during_a_join, 2, 3, 0),
+    SCRIPT(restart_during_copies_after_an_overflow, 1, 3, HAS_ROOM),
     SCRIPT(restart_out_of_touch_until_removed, 1, 3, REMOVES),
     SCRIPT(restart_out_of_touch_until_removed, 2, 2, REMOVES),
     SCRIPT(restart_out_of_touch_until_removed, 3, 3, REMOVES),

@@ -48,6 +48,8 @@ static void start_self(struct oc_members *m, const struct oc_replica_config *cfg
     }
     if (!known || m->incomplete || (cfg->empty && m->table->head.factor > 1)) {
         oc_self_step(m, OC_SELF_LOST_RANGES);
+    } else if (m->table->head.factor == 1 && m->self->row->replaces) {
+        desired->replaces = true; /* the stand-ins still have values that it has asked for */
     } else if (m->table->head.factor == 1 && (oc_is_up(m->self) || !oc_has_table(m))) {
         /* Unless it has been put out, no stand-in need take its keys. */
         oc_self_step(m, OC_SELF_CAUGHT_UP);
