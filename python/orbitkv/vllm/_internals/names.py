@@ -37,8 +37,8 @@ ANY = {
     """,
     "vllm.config:ParallelConfig": """
         data_parallel_size decode_context_parallel_size distributed_executor_backend
-        enable_fault_tolerance is_moe_model pipeline_parallel_size prefill_context_parallel_size
-        tensor_parallel_size
+        enable_fault_tolerance is_moe_model nnodes pipeline_parallel_size
+        prefill_context_parallel_size tensor_parallel_size worker_cls
     """,
     "vllm.config:SchedulerConfig": "policy",
     "vllm.config:VllmConfig": """
@@ -426,7 +426,7 @@ DESCRIPTORS = Speedup(
         "vllm.config:ModelConfig": "enable_cumem_allocator",
         "vllm.config:ParallelConfig": """
             _api_process_count _api_process_rank assigned_physical_gpu_ids data_parallel_backend
-            data_parallel_size_local nnodes worker_cls world_size
+            data_parallel_size_local world_size
         """,
         "vllm.config:VllmConfig": "_resolve_extensible_kv_cache@34-",
         f"{_CONNECTORS}.factory:KVConnectorFactory": "get_connector_class",
