@@ -27,6 +27,10 @@ struct oc_kv_calls {
     struct oc_peers peers;
     unsigned max_connections;
     bool certified;
+    struct oc_list unowned; /* the calls that nobody can drop */
+    struct oc_timer closing;
+    void (*closed)(void *arg);
+    void *closed_arg;
 };
 
 struct oc_kv_ping {
@@ -38,6 +42,7 @@ struct oc_kv_ping {
 };
 
 struct oc_kv_call {
+    struct oc_list link; /* in `unowned`, or in no list */
     struct oc_peer_call *peer_call;
     const ProtobufCMessageDescriptor *reply_type;
     ProtobufCMessage *reply;
@@ -76,6 +81,7 @@ int oc_kv_calls_new(struct oc_loop *loop, struct oc_kv_members *members, struct 
         return OC_E_EXHAUSTED;
     }
     c->members = members;
+    oc_list_init(&c->unowned);
     c->max_connections = UINT_MAX;
     int r = oc_peers_init(&c->peers, &cfg);
     if (r < 0) {
@@ -148,8 +154,26 @@ void oc_kv_calls_members_changed(struct oc_kv_calls *c) {
     connect_ahead(c);
 }
 
-void oc_kv_calls_close(struct oc_kv_calls *c) {
+static void on_closing(struct oc_timer *timer) {
+    struct oc_kv_calls *c = OC_CONTAINER(timer, struct oc_kv_calls, closing);
+
+    /* Without memory for the timer, the stop ends at its deadline. */
+    if (oc_peers_live(&c->peers) > 0) {
+        (void)oc_timer_start(timer, 1, 0);
+    } else {
+        c->closed(c->closed_arg);
+    }
+}
+
+void oc_kv_calls_close(struct oc_kv_calls *c, void (*closed)(void *arg), void *arg) {
+    while (!oc_list_empty(&c->unowned)) {
+        oc_kv_call_drop(OC_CONTAINER(c->unowned.next, struct oc_kv_call, link));
+    }
     oc_peers_close(&c->peers);
+    c->closed = closed;
+    c->closed_arg = arg;
+    oc_timer_init(&c->closing, c->peers.cfg.loop, on_closing);
+    on_closing(&c->closing);
 }
 
 void oc_kv_calls_free(struct oc_kv_calls *c) {
@@ -160,6 +184,7 @@ void oc_kv_calls_free(struct oc_kv_calls *c) {
 }
 
 static void call_free(struct oc_kv_call *call) {
+    oc_list_remove(&call->link);
     if (call->reply != NULL) {
         protobuf_c_message_free_unpacked(call->reply, NULL);
     }
@@ -271,12 +296,15 @@ int oc_kv_call_start(struct oc_kv_calls *c, const struct oc_kv_member *to, const
         return c->peers.closed ? OC_E_UNAVAILABLE : OC_E_EXHAUSTED;
     }
     *call = (struct oc_kv_call){.reply_type = reply_type, .fn = fn, .arg = arg};
+    oc_list_init(&call->link);
     close_idle_connections(c, peer);
     int r = send_request(peer, path, request, call);
     if (r < 0) {
         free(call);
     } else if (ret != NULL) {
         *ret = call;
+    } else {
+        oc_list_push_back(&c->unowned, &call->link);
     }
     return r;
 }

@@ -37,8 +37,9 @@ void oc_kv_calls_limit(struct oc_kv_calls *c, uint64_t timeout_ms, unsigned max_
 /* Closes the channels to incarnations that have left the view, each after its last call, and
  * connects to new ones. */
 void oc_kv_calls_members_changed(struct oc_kv_calls *c);
-/* Every call must have ended or been dropped. Closes the channels, which takes loop iterations. */
-void oc_kv_calls_close(struct oc_kv_calls *c);
+/* Drops the calls that were started without `ret`; every other must have ended or been dropped.
+ * Calls `closed` when the channels have closed. The loop must run until then. */
+void oc_kv_calls_close(struct oc_kv_calls *c, void (*closed)(void *arg), void *arg);
 void oc_kv_calls_free(struct oc_kv_calls *c); /* after the loop has stopped */
 
 /* `reply` is NULL unless `code` is 0, and is freed on return. A reply that cannot be decoded is

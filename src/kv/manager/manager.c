@@ -722,17 +722,18 @@ static void stop_ssd(void *arg, unsigned index) {
 }
 
 /* The lanes have stopped, and their last messages were delivered before this one. */
-static int end_transfers(void *arg, struct oc_error *err) {
+static void end_transfers(void *arg, unsigned index) {
     struct oc_kv_manager *m = arg;
 
-    (void)err; /* cannot fail */
+    (void)index; /* there is one */
     if (m->transfer.catalog != NULL) {
         oc_kv_source_done(&m->source);
     }
     if (m->transfer.calls != NULL) {
-        oc_kv_calls_close(m->transfer.calls);
+        oc_kv_calls_close(m->transfer.calls, oc_workers_finished, m->control);
+    } else {
+        oc_workers_finished(m->control);
     }
-    return 0;
 }
 
 static bool drain(struct oc_kv_manager *m, const struct oc_kv_port *port) {
@@ -753,7 +754,9 @@ bool oc_kv_manager_stop(struct oc_kv_manager *m) {
         }
         (void)oc_workers_run(m->control, 0, close_transports, m, NULL); /* cannot fail */
         oc_workers_stop(m->lanes);
-        (void)oc_workers_run(m->control, 0, end_transfers, m, NULL); /* cannot fail */
+        if (!oc_workers_await(m->control, end_transfers, m, STOP_MS)) {
+            return false;
+        }
         oc_workers_stop(m->control);
     }
     if (m->transports.te.engine != NULL) {

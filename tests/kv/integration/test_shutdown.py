@@ -108,3 +108,14 @@ def test_a_cluster_that_stops_as_a_whole_does_not_wait_for_its_timeout(kv):
     for manager in managers:
         manager.process.terminate()
     assert [manager.wait() for manager in managers] == [0, 0, 0]
+
+
+def test_a_stop_ends_the_calls_that_a_silent_peer_has_not_answered(kv):
+    """A new member greets each peer, and nothing waits for the answer."""
+    etcd, flags = kv.etcd(), ["--drain-timeout-secs=0"]
+    catalog = kv.member(etcd, "a", "a", *flags)
+    frozen = kv.member(etcd, "b", "a", *flags)
+    catalog.wait_metric("orbitkv_membership_members", 2)
+    frozen.pause()
+    kv.callback(frozen.resume)
+    assert kv.member(etcd, "c", "a", *flags).stop() == 0
