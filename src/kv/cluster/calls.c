@@ -166,8 +166,8 @@ static void on_closing(struct oc_timer *timer) {
 }
 
 void oc_kv_calls_close(struct oc_kv_calls *c, void (*closed)(void *arg), void *arg) {
-    while (!oc_list_empty(&c->unowned)) {
-        oc_kv_call_drop(OC_CONTAINER(c->unowned.next, struct oc_kv_call, link));
+    oc_list_each_safe (it, next, &c->unowned) {
+        oc_kv_call_drop(OC_CONTAINER(it, struct oc_kv_call, link));
     }
     oc_peers_close(&c->peers);
     c->closed = closed;
