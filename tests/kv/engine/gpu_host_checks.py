@@ -299,7 +299,8 @@ def test_dense_manager_outlives_its_engine_and_frees_its_memory(pair, way):
     host.manager.wait_metric("orbitkv_gpu_open_handles", 0)
     held_bytes = 0 if REHEARSAL else pair.model.weight_bytes + pair.model.bytes_of(CACHE_TOKENS)
     wait_for(lambda: Gpu(0).memory()[0] - free_bytes >= held_bytes, "the GPU's memory")
-    flags = [f"--socket={host.manager.socket}", "--mib=2", "--rounds=1", "--piece-kib=256"]
+    empty_pool(host.manager)  # A rehearsal's pool of 8 MiB has little room beside the check.
+    flags = [f"--socket={host.manager.socket}", "--mib=1", "--rounds=1", "--piece-kib=256"]
     assert cli.main(["gpu-check", f"--report={os.devnull}", *flags]) == 0
     assert host.manager.get("/health")[0] == 200
 
