@@ -97,7 +97,7 @@ def test_generated_blocks_are_saved_and_the_last_token_is_computed(engine):
     history = prompt + run(engine, prompt, max_tokens=2 * BLOCK)["tokens"]
     assert run(engine, history[: 3 * BLOCK + 1])["cached"] == 3 * BLOCK
     whole = run(engine, history[: 3 * BLOCK], max_tokens=4)
-    assert whole["cached"] == 2 * BLOCK
+    assert whole["cached"] == 3 * BLOCK - 1
     assert whole["tokens"] == history[3 * BLOCK :][:4]
 
 
