@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from ..._client.cache import Namespace, Operation
@@ -25,6 +25,13 @@ class Copy(NamedTuple):
     block_bytes: int  # 0 if the copy is left to other ranks
     parts: int = 1  # see Geometry
     check: Check | None = None  # of a load that the manager does not verify
+
+
+class _Target(NamedTuple):
+    blocks: Namespace
+    keys: Chain
+    layouts: list[Layout]
+    ids: list[int]
 
 
 def _restore_some(
@@ -77,61 +84,57 @@ class Copier:
 
     def load(self, group: int, hashes: Chain, ids: list[int], slots: range, at_once: bool) -> Copy:
         """With `at_once`, it does not wait for the work that is queued on the model's stream."""
-        geometry = self._geometry_of(group, slots)
-        if geometry is None:
-            return Copy([], len(hashes), 0)
-        copy = Copy([], len(hashes), geometry.bytes_of(self._rank, slots), geometry.parts)
-        if self.host is None:
+        copy, target = self._prepare("load", group, hashes, ids, slots)
+        if target is None:
             return copy
-        blocks, keys = self.host.namespaces[group], geometry.stored_keys(hashes)
-        stored_ids = self.slots.stored_ids(ids)
-        with self._failing_as_a_whole(copy):
-            layouts = self.slots.layouts(geometry, self._rank, slots)
-            if group != MARKS:
-                repeat = functools.partial(_restore_some, blocks, keys, layouts, stored_ids)
-                copy = copy._replace(
-                    check=self.slots.checks.plan(slots, ids, copy.block_bytes, repeat)
-                )
-            sums = copy.check.checksums if copy.check else None
-            for layout in layouts:
-                copy.operations.append(
-                    blocks.start_restore(keys, layout, stored_ids, at_once=at_once, checksums=sums)
-                )
-        return copy
+        if group != MARKS:
+            repeat = functools.partial(_restore_some, *target)
+            copy = copy._replace(check=self.slots.checks.plan(slots, ids, copy.block_bytes, repeat))
+        sums = copy.check.checksums if copy.check else None
+        restore = functools.partial(target.blocks.start_restore, at_once=at_once, checksums=sums)
+        return self._start(copy, target, restore)
 
     def save(
         self, group: int, hashes: Chain, ids: list[int], slots: range, drop_mark: int | None
     ) -> Copy:
-        geometry = self._geometry_of(group, slots)
-        if geometry is None or not geometry.is_saved_by(self._rank):
-            return Copy([], len(hashes), 0)
+        copy, target = self._prepare("save", group, hashes, ids, slots)
+        if target is None:
+            return copy
+        save = functools.partial(target.blocks.start_save, drop_mark=drop_mark)
+        return self._start(copy, target, save)
+
+    def _prepare(
+        self, kind: str, group: int, hashes: Chain, ids: list[int], slots: range
+    ) -> tuple[Copy, _Target | None]:
+        """The copy has no operations yet. Without a target, it gets none."""
+        geometry = self.geometries.get(group)
+        if (
+            geometry is None
+            or self._rank not in geometry.first_slots
+            or (kind == "save" and not geometry.is_saved_by(self._rank))
+            or slots.start >= len(geometry.slot_bytes)  # MARKS has only one slot.
+        ):
+            return Copy([], len(hashes), 0), None
         copy = Copy([], len(hashes), geometry.bytes_of(self._rank, slots), geometry.parts)
         if self.host is None:
-            return copy
-        blocks, keys = self.host.namespaces[group], geometry.stored_keys(hashes)
-        stored_ids = self.slots.stored_ids(ids)
-        with self._failing_as_a_whole(copy):
-            for layout in self.slots.layouts(geometry, self._rank, slots):
-                copy.operations.append(
-                    blocks.start_save(keys, layout, stored_ids, drop_mark=drop_mark)
-                )
-        return copy
-
-    def _geometry_of(self, group: int, slots: range) -> Geometry | None:
-        """None if this rank has nothing of these slots. MARKS has only one."""
-        geometry = self.geometries.get(group)
-        if geometry and self._rank in geometry.first_slots:
-            return geometry if slots.start < len(geometry.slot_bytes) else None
-        return None
-
-    @contextlib.contextmanager
-    def _failing_as_a_whole(self, copy: Copy) -> Iterator[None]:
+            return copy, None
         try:
-            yield
+            layouts = self.slots.layouts(geometry, self._rank, slots)
+        except Error as error:
+            self._log.warn("cannot start a transfer: %s", error)
+            return copy, None
+        keys, stored_ids = geometry.stored_keys(hashes), self.slots.stored_ids(ids)
+        return copy, _Target(self.host.namespaces[group], keys, layouts, stored_ids)
+
+    def _start(self, copy: Copy, target: _Target, start: Callable[..., Operation]) -> Copy:
+        try:
+            for layout in target.layouts:
+                copy.operations.append(start(target.keys, layout, target.ids))
         except Error as error:
             self._log.warn("cannot start a transfer: %s", error)
             while copy.operations:
                 copy.operations.pop().close()
+        return copy
 
     def wait(self, copy: Copy) -> int:
         """The number of leading blocks that need no more from this rank."""
