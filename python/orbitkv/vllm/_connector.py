@@ -135,7 +135,8 @@ def _tolerating_the_release(
 
 def _watch_adapters() -> LoadedAdapters | None:
     adapters = LoadedAdapters()
-    if wrap_adapter_loads(adapters.load_and_identify, adapters.distrust):
+    if load := wrap_adapter_loads(adapters.load, adapters.distrust):
+        adapters.vllms_load = load
         return adapters
     _logger.warning("LoRA adapters bypass OrbitKV, which cannot find vLLM's model runner")
     return None
@@ -537,15 +538,9 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         return self._worker.description
 
     def handle_preemptions(self, kv_connector_metadata: KVConnectorMetadata) -> None:
-        """The first hook of a step. vLLM prepares the inputs, and may zero blocks, after it.
-
-        It also loads the step's LoRA adapters only then, which a load must be able to verify.
-        """
-        plan = kv_connector_metadata
-        if not isinstance(plan, Plan) or not plan.starts_at_once:
-            return
-        if not any(load.adapter for load in plan.loads.values()):
-            self._worker.start_loads(plan)
+        """The first hook of a step. vLLM prepares the inputs, and may zero blocks, after it."""
+        if isinstance(kv_connector_metadata, Plan) and kv_connector_metadata.starts_at_once:
+            self._worker.start_loads(kv_connector_metadata)
 
     def bind_connector_metadata(self, connector_metadata: KVConnectorMetadata) -> None:
         super().bind_connector_metadata(connector_metadata)
@@ -581,7 +576,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         self._worker.start_saves(self._plan, self._step_watch.has_failed())
 
     def get_transfer_results(self, finished_req_ids: set[str]) -> KVConnectorTransferResults:
-        ended, failed = self._worker.take_ended_loads()
+        ended, failed = self._worker.take_ended_loads(finished_req_ids)
         return KVConnectorTransferResults(finished_recving=ended, failed_recving=failed)
 
     def get_block_ids_with_load_errors(self) -> set[int]:

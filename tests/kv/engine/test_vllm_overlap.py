@@ -108,7 +108,9 @@ def test_other_engines_load_as_without_the_option(case, kind, options):
     assert case("last_block", kind, options, in_step=False)["cached"] == 96
 
 
-@pytest.mark.ci
-def test_a_load_verifies_the_adapter_that_vllm_loads_for_its_step(case):
-    result = case("replaced_adapter", options={"enable_lora": True})
-    assert result == {"cached": 0, "is_right": True}
+@pytest.mark.parametrize(
+    ("moment", "cached", "files"), [ci("before", 0, "new"), ("during", 192, "old")]
+)
+def test_a_hit_has_the_blocks_of_the_adapter_that_vllm_runs(case, moment, cached, files):
+    result = case("replaced_adapter", options={"enable_lora": True}, moment=moment)
+    assert result == {"cached": cached, "files": files}

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from ..._client.errors import Error, RateLimitedLog
 from ..._identity.model import weight_files, weights_digest
@@ -95,21 +95,50 @@ class Adapters:
             return None
 
 
+class _Early(NamedTuple):
+    """An adapter that was read before vLLM has asked for it."""
+
+    path: str
+    loaded: Any
+    request_ids: set[str]
+
+
 class LoadedAdapters:
-    """The adapters that a worker has loaded. Each load must pass through load_and_identify()."""
+    """The adapters that a worker has loaded. vLLM must call load() in place of its own function."""
+
+    vllms_load: Load
 
     def __init__(self) -> None:
         self._digests = _Digests()
         self._downloads: dict[tuple[int, str], str] = {}  # folders, by id and name on the hub
+        self._early: dict[int, _Early] = {}  # by id
         self._log = RateLimitedLog()
 
-    def agree_with(self, adapter: Adapter, may_come_later: bool) -> bool:
-        """vLLM loads an adapter for a request's first step, which follows a load of its blocks."""
-        known = self._digests.by_id
-        if adapter.from_hub and adapter.number not in known:
-            return False  # The hub may have a newer revision than the scheduler has seen.
-        unloaded = adapter.digest if may_come_later and len(known) < _MAX_ADAPTERS else None
-        if known.get(adapter.number, unloaded) == adapter.digest:
+    def read_early(self, lora: Any, request_id: str) -> None:
+        """vLLM reads a new adapter only after its request's blocks, when its files may differ."""
+        number = lora.lora_int_id
+        if number in self._early:
+            self._early[number].request_ids.add(request_id)
+        elif number not in self._digests.by_id:
+            try:
+                self._early[number] = _Early(lora.lora_path, self._read(lora), {request_id})
+            except Exception as error:  # vLLM reports it when it loads the adapter.
+                self._log.warn("cannot read the LoRA adapter %r: %r", lora.lora_name, error)
+
+    def forget_requests(self, request_ids: Iterable[str]) -> None:
+        for number, early in list(self._early.items()):
+            early.request_ids.difference_update(request_ids)
+            if not early.request_ids:
+                del self._early[number]
+
+    def load(self, lora: Any) -> Any:
+        early = self._early.pop(lora.lora_int_id, None)
+        if early and early.path == lora.lora_path:
+            return early.loaded
+        return self._read(lora)
+
+    def agree_with(self, adapter: Adapter) -> bool:
+        if self._digests.by_id.get(adapter.number) == adapter.digest:
             return True
         self._log.warn(
             "the LoRA adapter with the id %d bypasses the cache: its files are not those that "
@@ -128,7 +157,7 @@ class LoadedAdapters:
                 number,
             )
 
-    def load_and_identify(self, load: Load, lora: Any) -> Any:
+    def _read(self, lora: Any) -> Any:
         try:
             # Training frameworks pass tensors in a subclass.
             if type(lora).__name__ != "LoRARequest":
@@ -137,8 +166,8 @@ class LoadedAdapters:
             version = _version(lora)
         except (Error, OSError, ValueError) as error:
             self._digests.give_up(lora, error)
-            return load(lora)
-        loaded = load(lora)
+            return self.vllms_load(lora)
+        loaded = self.vllms_load(lora)
         self._digests.read(lora, version)
         return loaded
 

@@ -92,7 +92,6 @@ class Geometry:
 class Adapter(NamedTuple):
     number: int  # vLLM's id of a LoRA adapter
     digest: bytes
-    from_hub: bool = False
 
 
 @dataclass
@@ -102,6 +101,7 @@ class Transfer:
     # (group, number of blocks), in the order of the blocks
     runs: list[tuple[int, int]] = field(default_factory=list)
     adapter: Adapter | None = None  # the one that the keys name
+    lora: Any = None  # of a load with an adapter: vLLM's LoRARequest
     awaits_reads: bool = False  # of a load: its blocks may not all be in the pool yet
     start: Start = Start.AT_END  # of a load's request
     # Of a load that may not have ended when its request runs; see _scheduler/step_loads.py.

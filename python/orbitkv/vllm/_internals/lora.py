@@ -6,7 +6,6 @@ Missing hook: a call of the connector with each adapter that is loaded.
 from __future__ import annotations
 
 import copy
-import functools
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -16,18 +15,22 @@ Load = Callable[[Any], Any]  # takes a LoRARequest, and returns the adapter
 
 
 def wrap_adapter_loads(
-    wrapper: Callable[[Load, Any], Any], distrust: Callable[[Iterable[int]], None]
-) -> bool:
-    """`wrapper` gets vLLM's function and its argument. False if no model runner is calling."""
+    wrapper: Callable[[Any], Any], distrust: Callable[[Iterable[int]], None]
+) -> Load | None:
+    """Puts `wrapper` in the place of vLLM's function, and returns that.
+
+    None if no model runner is calling.
+    """
     from .lora_watch import watch_adapters  # The scheduler's side needs no torch.
 
     runner = from_caller("LoRAModelRunnerMixin")
     if runner is None:
-        return False
+        return None
     manager = runner.lora_manager
-    manager._load_adapter = functools.partial(wrapper, manager._load_adapter)
+    load: Load = manager._load_adapter
+    manager._load_adapter = wrapper
     watch_adapters(manager, distrust)
-    return True
+    return load
 
 
 def with_local_path(lora: Any, path: str) -> Any:

@@ -455,6 +455,7 @@ class Loads:
 
 def _transfer(prompt: Prompt, tables: Sequence[list[int]], tokens: range) -> Transfer:
     load, rules = Transfer(adapter=prompt.named_adapter()), prompt.rules
+    load.lora = prompt.request.lora_request
     if rules.overlaps_loads:  # The last block comes whole, and vLLM computes its last token again.
         tokens = range(tokens.start, rules.floor(tokens.stop + 1))
     for number, group in rules.groups.items():

@@ -14,7 +14,6 @@ from ..._client.cache import Namespace
 from ..._client.chains import Chain
 from ..._client.errors import RateLimitedLog
 from .._common import request_params
-from .._common.hubs import is_hub_adapter
 from .._common.messages import Adapter
 from .._common.rules import Rules
 from .._internals.media import named_tokens
@@ -80,13 +79,8 @@ class Prompt:
     def named_adapter(self) -> Adapter | None:
         """The LoRA adapter that its keys name."""
         if self.adapter and self.adapter.done() and (digest := self.adapter.result()):
-            return Adapter(self.model.adapter, digest, self._adapter_is_from_hub)
+            return Adapter(self.model.adapter, digest)
         return None
-
-    @functools.cached_property
-    def _adapter_is_from_hub(self) -> bool:
-        lora = self.request.lora_request
-        return lora is not None and is_hub_adapter(lora.lora_path)
 
     def shareable(self) -> int:
         """The longest hit whose keys other engines can trust."""

@@ -74,13 +74,10 @@ class Copier:
         self._rank, self._adapters = rank, adapters
         self._log = RateLimitedLog()
 
-    def has_adapter_of(self, transfer: Transfer, kind: str) -> bool:
-        """vLLM may load an adapter only after its request's blocks."""
+    def has_adapter_of(self, transfer: Transfer) -> bool:
         if transfer.adapter is None:
             return True
-        return self._adapters is not None and self._adapters.agree_with(
-            transfer.adapter, kind == "load"
-        )
+        return self._adapters is not None and self._adapters.agree_with(transfer.adapter)
 
     def load(self, group: int, hashes: Chain, ids: list[int], slots: range, at_once: bool) -> Copy:
         """With `at_once`, it does not wait for the work that is queued on the model's stream."""

@@ -194,7 +194,7 @@ class Loads:
             is_timed = self._fails_by_block and not self._runs
         # Another thread would first have to get Python's lock. A queued load must send nothing.
         sends = skips_stream and not is_queued
-        loads = [load for load in loads if self._copier.has_adapter_of(load.transfer, "load")]
+        loads = [load for load in loads if self._copier.has_adapter_of(load.transfer)]
         for load, group, slots, blocks in self._divide(loads):
             hashes = load.transfer.hashes.cut(blocks.start, blocks.stop)
             ids = load.transfer.block_ids[blocks.start : blocks.stop]

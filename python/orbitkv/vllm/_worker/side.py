@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from typing import TYPE_CHECKING
 
@@ -96,7 +96,7 @@ class Worker:
             )
         self.description = self._slots.describe(options)
         self.description.capacity = cache.capacity()
-        self._record = record
+        self._record, self._adapters = record, adapters
         self._copier = Copier(self._rank, self._slots, adapters)
         block_bytes = sum(self.description.slot_bytes)
         self.loads = Loads(self._copier, block_bytes, fails_by_block(kv_cache_config), record)
@@ -139,6 +139,9 @@ class Worker:
         self._started_plan = plan
         if plan.questions or plan.finishes or plan.releases:
             self._serve_scheduler(plan)
+        for request_id, transfer in plan.loads.items():
+            if self._adapters and transfer.adapter:
+                self._adapters.read_early(transfer.lora, request_id)
         if plan.loads:
             self._open(plan)
             self.loads.start(plan)
@@ -148,8 +151,10 @@ class Worker:
         self.start_loads(plan)
         self.loads.begin_pass(plan, calls_hooks)
 
-    def take_ended_loads(self) -> tuple[set[str], set[str]]:
+    def take_ended_loads(self, finished: Collection[str] = ()) -> tuple[set[str], set[str]]:
         """The requests that may run now, and those among them that must start again."""
+        if self._adapters:
+            self._adapters.forget_requests(finished)
         runnable, restarted = self.loads.take_runnable_requests()
         if runnable:
             self._report_staging()
@@ -231,7 +236,7 @@ class Worker:
                 for number, save in plan.saves.items()
                 if number > self._last_released
                 and not self.loads.has_failed(save.depends_on)
-                and self._copier.has_adapter_of(save, "save")
+                and self._copier.has_adapter_of(save)
             ]
             self._step = _StepSaves(plan, saves)
             self._drop_mark = plan.drop_marks.get(self.description.host)

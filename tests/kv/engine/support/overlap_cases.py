@@ -233,9 +233,11 @@ def last_block(engine, in_step):
     return {"cached": result["cached"], "saves": engine.side.saves.count - saves}
 
 
-def replaced_adapter(engine):
-    """Its files change after the scheduler has read them, and before vLLM loads them."""
+def replaced_adapter(engine, moment):
+    """Its files change after the scheduler has read them, "before" or "during" the hit's load."""
     allow_any_copy(engine)
+    if moment == "during":
+        engine.load_asynchronously()
     (runner,) = engine.llm.collective_rpc(lambda worker: worker.model_runner)
     execute, prompt = runner.execute_model, tokens(1, 200)
 
@@ -250,11 +252,16 @@ def replaced_adapter(engine):
         engine.forget()
         engine.add(prompt, 6, lora=["a", 2, folder])
         engine.answer_together()
+        if moment == "during":
+            step_until(engine, engine.loading)
         engine.write_adapter(Path(folder), 2)
         (result,) = engine.finish()
-        right = engine.ask(prompt, 6, lora=["a", 3, folder], salt="computed")["tokens"]
-    assert old != right
-    return {"cached": result["cached"], "is_right": result["tokens"] == right}
+        # Whichever files vLLM has loaded, they must be those that the hit was computed with.
+        loaded = engine.ask(prompt, 6, lora=["a", 2, folder], salt="again")["tokens"]
+        new = engine.ask(prompt, 6, lora=["a", 3, folder], salt="computed")["tokens"]
+        assert old != new
+    assert result["tokens"] == loaded
+    return {"cached": result["cached"], "files": "old" if loaded == old else "new"}
 
 
 def raced_tail(engine, failures):
