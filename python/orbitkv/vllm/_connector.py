@@ -333,8 +333,8 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         config, options, blocks = self._config, self._options, self._block_manager
         rules = rules_of(config, self._cache_config, options)
         if not self._is_only_connector():  # Another's saves may precede reuse only on the stream.
-            rules.overlaps_loads = False
-        if rules.overlaps_loads:
+            rules.overlaps_loads = rules.waits_for_layers = False
+        if rules.waits_for_layers:
             rules.waits_for_layers = all(rank.waits_for_layers for rank in ranks.values())
         renames_media = self._choose_media_names()
         self._engine = engine = find_engine(options.share_multimodal or renames_media)
@@ -548,7 +548,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
             self._turn_off("the scheduler's connector is off")
             return
         self._bound_plan, self._step_watch = connector_metadata, StepWatch()
-        may_overlap = bool(self._plan.awaited) and self._plan.starts_at_once
+        may_overlap = bool(self._plan.awaited) and self._plan.waits_for_layers
         self._worker.begin_pass(self._plan, may_overlap and _calls_hooks_of_layers())
 
     def clear_connector_metadata(self) -> None:

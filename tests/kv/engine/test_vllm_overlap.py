@@ -114,3 +114,16 @@ def test_other_engines_load_as_without_the_option(case, kind, options):
 def test_a_hit_has_the_blocks_of_the_adapter_that_vllm_runs(case, moment, cached, files):
     result = case("replaced_adapter", options={"enable_lora": True}, moment=moment)
     assert result == {"cached": cached, "files": files}
+
+
+@pytest.mark.parametrize("admission", ["at once", "early"])
+def test_a_pass_with_ngram_speculation_waits_for_each_layer(case, admission):
+    result = case("hit", "ngram", {"environment": "triton"}, admission=admission)
+    assert result == {"cached": 128, "is_right": True, "overlaps": 1, "preemptions": 0}
+
+
+@pytest.mark.parametrize("fault", ["lost", "late"])
+def test_a_failed_layer_changes_no_reply_with_ngram_speculation(case, fault):
+    options = {"environment": "triton"}
+    result = case("failure", "ngram", options, admission="early", fault=fault, then="")
+    assert result == {"wrong": 0, "failed": 1}

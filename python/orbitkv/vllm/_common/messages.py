@@ -178,6 +178,7 @@ class Plan(KVConnectorMetadata):  # type: ignore[misc]
     idle: bool = False
     # Whether no queued kernel uses the blocks of its loads.
     starts_at_once: bool = False
+    waits_for_layers: bool = False  # as in Rules
     # The numbered loads that the forward pass reads. If one fails, vLLM discards the step of each
     # request that has one of these blocks.
     awaited: dict[int, list[int]] = field(default_factory=dict)

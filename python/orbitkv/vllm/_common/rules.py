@@ -51,7 +51,7 @@ class Rules:
     loads_in_step: bool = False
     # Whether loads start at once, and include the last block of a prompt that ends with it.
     overlaps_loads: bool = False
-    # Whether such a load may also go on during its request's first pass, on every rank.
+    # Whether a load may go on during its request's first pass, on every rank.
     waits_for_layers: bool = False
     # A hit ends at least so many tokens before a media item that has no keys.
     item_gap_tokens: int = 0

@@ -281,6 +281,7 @@ class Scheduler:
             self._passes += 1
         plan.patience_s = self._starts.patience_s
         plan.starts_at_once = self._rules.overlaps_loads
+        plan.waits_for_layers = self._rules.waits_for_layers
         self._step_loads.note_step(plan, scheduled)
         self._times.begin_step(step, bool(plan.awaited))
         for request_id in step.preempted_req_ids or ():

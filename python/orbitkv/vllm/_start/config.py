@@ -23,6 +23,7 @@ from .._internals.release import (
     takes_hits_at,
 )
 from .launchers import TORCHRUN, has_scheduler_in_each_rank
+from .settings import has_draft_layers
 
 if TYPE_CHECKING:
     from vllm.config import VllmConfig
@@ -126,7 +127,10 @@ def rules_of(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig, options: O
     rules.partial_blocks = _has_partial_blocks(vllm_config, kv_cache_config, rules)
     rules.loads_in_step = _may_load_in_step(vllm_config, kv_cache_config, rules)
     if options.layerwise_loads:
-        rules.overlaps_loads = _may_overlap_loads(vllm_config, kv_cache_config, rules)
+        rules.waits_for_layers = _may_wait_for_layers(vllm_config, kv_cache_config, rules)
+        # vLLM hands out a block only after the steps that used it have ended, and saves hold
+        # theirs. But the kernels that draft tokens outlast their step.
+        rules.overlaps_loads = rules.waits_for_layers and vllm_config.speculative_config is None
     rules.item_gap_tokens = item_gap_tokens(vllm_config)
     return rules
 
@@ -143,17 +147,16 @@ def _may_load_in_step(vllm_config: VllmConfig, cache: KVCacheConfig, rules: Rule
     )
 
 
-def _may_overlap_loads(vllm_config: VllmConfig, cache: KVCacheConfig, rules: Rules) -> bool:
-    """vLLM hands out a block only after the steps that used it have ended, and saves hold theirs.
+def _may_wait_for_layers(vllm_config: VllmConfig, cache: KVCacheConfig, rules: Rules) -> bool:
+    """With one hash for each block vLLM copies none, but it may zero a new block.
 
-    With one hash for each block it copies none. It may zero a new block, and a draft model's
-    kernels outlast their step. Context-parallel ranks may exchange blocks before a layer's hook.
+    Draft layers need not call their hooks. Context-parallel ranks may exchange blocks before one.
     """
     if not (rules.loads_in_step and is_available(names.OVERLAP)):
         return False
     return (
         not cache.needs_kv_cache_zeroing
-        and vllm_config.speculative_config is None
+        and not has_draft_layers(vllm_config)
         and vllm_config.parallel_config.decode_context_parallel_size == 1
     )
 

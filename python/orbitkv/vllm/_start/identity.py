@@ -20,7 +20,7 @@ from ..._identity.model import (
 from .._internals.release import has_lora_embeddings, is_full_attention, layer_specs, manager_config
 from .changed_settings import changed_settings, named_files
 from .packages import packages_of
-from .settings import DRAFT_FREE_METHODS, SPECS, spec_fields
+from .settings import SPECS, has_draft_layers, spec_fields
 from .weight_sources import has_separate_draft, is_built_in, weight_sources
 
 if TYPE_CHECKING:
@@ -44,11 +44,10 @@ def model_identity(
     need the `engine`.
     """
     model, parallel = vllm_config.model_config, vllm_config.parallel_config
-    draft = vllm_config.speculative_config
     context_ranks = parallel.decode_context_parallel_size * parallel.prefill_context_parallel_size
     conditions = {
         "context": context_ranks > 1,
-        "draft": draft is not None and draft.method not in DRAFT_FREE_METHODS,
+        "draft": has_draft_layers(vllm_config),
         "media": media and model.multimodal_config is not None,
         "remote_code": model.using_transformers_backend(),
         "state": has_recurrent_state(model),

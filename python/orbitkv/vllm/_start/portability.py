@@ -16,7 +16,7 @@ from ..._portable.engines import (
 from ..._portable.format import BLOCK_TOKENS, ENGINES, EXACT, refuse
 from .._internals.release import cache_groups
 from .config import Options
-from .settings import DRAFT_FREE_METHODS
+from .settings import has_draft_layers
 
 
 def stored_parts(mode: str, block_tokens: int) -> int:
@@ -39,10 +39,10 @@ def check_shared_layers(kv_cache_config: Any, mode: str) -> None:
 
 def check_sharing(vllm_config: Any, options: Options) -> None:
     """What the flags show."""
-    mode, model, draft = options.share, vllm_config.model_config, vllm_config.speculative_config
+    mode, model = options.share, vllm_config.model_config
     if mode == EXACT:
         return
-    if draft is not None and draft.method not in DRAFT_FREE_METHODS:
+    if has_draft_layers(vllm_config):
         refuse(mode, "draft models")
     if vllm_config.parallel_config.decode_context_parallel_size > 1:
         refuse(mode, "context parallelism")

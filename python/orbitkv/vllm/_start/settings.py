@@ -19,7 +19,7 @@ from typing import Any
 from ..._identity.model import Settings, fields_of, portable
 
 # These propose tokens without a model, so they write nothing into a block.
-DRAFT_FREE_METHODS = ("ngram", "ngram_gpu", "suffix")
+_DRAFT_FREE_METHODS = ("ngram", "ngram_gpu", "suffix")
 
 CONFIGS = {
     "VllmConfig": Settings(
@@ -368,6 +368,11 @@ SPECS = Settings(
         prefill_checkpoint_alignment prefill_chunk_alignment same_step_hits
     """,
 )
+
+
+def has_draft_layers(vllm_config: Any) -> bool:
+    speculation = vllm_config.speculative_config
+    return speculation is not None and speculation.method not in _DRAFT_FREE_METHODS
 
 
 def spec_fields(spec: Any) -> dict[str, Any]:

@@ -31,7 +31,7 @@ from ..._identity.model import (
 )
 from ..._portable.format import EXACT
 from .._common.hubs import from_modelscope
-from .settings import DRAFT_FREE_METHODS
+from .settings import has_draft_layers
 
 if TYPE_CHECKING:
     from .._internals.engine import Engine, LoadedWeights, Repository
@@ -227,7 +227,7 @@ def weight_sources(vllm_config: Any, repositories: Sequence[Repository] = ()) ->
         vllm_config, vllm_config.model_config, vllm_config.load_config, repositories
     )
     speculation = vllm_config.speculative_config
-    if speculation is None or speculation.method in DRAFT_FREE_METHODS:
+    if not has_draft_layers(vllm_config):
         return [target]
     model, load = speculation.draft_model_config, speculation.draft_load_config
     return [target, WeightSource(vllm_config, model or target.model, load or target.load)]

@@ -188,7 +188,7 @@ class Worker:
 
     def save_layer(self, plan: Plan, name: str) -> None:
         """The kernels that write this layer have been queued. The last slot is left for the end."""
-        if not (plan.saves and plan.fresh and self._slots.has_hooks and self.is_sound(plan)):
+        if not (plan.saves and plan.fresh and self._slots.saves_layers and self.is_sound(plan)):
             return
         if self.loads.is_in_doubt:  # The load of a later layer may still fail.
             return

@@ -17,6 +17,7 @@ from .._internals.release import cache_groups, context_ranks, layer_specs, max_s
 from .._start.config import Options
 from .._start.identity import cache_identity
 from .._start.kv_layout import SMALL_COPY_BYTES
+from .._start.settings import has_draft_layers
 from .checks import Checks
 from .memory import Memory
 
@@ -74,14 +75,15 @@ class Slots:
         modules = vllm_config.compilation_config.static_forward_context
         # Whether a layer's hooks surround all use of its cache in a step. Micro-batches and draft
         # models run a layer several times, and index caches and Mamba layers have no hooks.
-        self.has_hooks = (
+        has_hooks = (
             self.count > 1
             and not vllm_config.parallel_config.use_ubatching
-            and vllm_config.speculative_config is None
+            and not has_draft_layers(vllm_config)
             and all(hasattr(modules.get(name), "impl") for name in self._tensors)
         )
+        self.saves_layers = has_hooks and vllm_config.speculative_config is None
         # Whether a load may arrive layer by layer during a pass. Small pieces arrive together.
-        self.waits_for_layers = self.has_hooks and bool(self.layers)
+        self.waits_for_layers = has_hooks and bool(self.layers)
         self.checks = Checks()
 
     def open_checks(self) -> None:

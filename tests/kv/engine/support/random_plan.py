@@ -16,7 +16,7 @@ PICTURES = (range(20, 84), range(120, 184))
 WITH_ADAPTERS = ("dense", "only_windows", "gemma3")
 AMONG_ENGINES = ("dense",)
 AMONG_RANKS = ("mla", "gemma3", "gemma4", "gpt_oss", "only_windows", "chunked", "ngram")
-OVERLAPPING = ("dense", "mla", "images")  # The others ignore orbitkv.layerwise_loads.
+OVERLAPPING = ("dense", "mla", "images", "ngram")  # The others ignore orbitkv.layerwise_loads.
 ADAPTERS = (None, "a", "b")
 # These can lose what the manager holds before it has been checked, so they are rarer.
 LOSSES = ("restart", "reset_connector")
