@@ -21,3 +21,10 @@ class Mode(enum.Enum):
     def label(self) -> str:
         """Its name in metrics."""
         return self.name.lower()
+
+
+def is_unset(value: object, default: object) -> bool:
+    """Basic mode caches a request only if this holds for each field that it does not know."""
+    if default is None:  # An engine may replace that with an empty list.
+        return value is None or (isinstance(value, list) and not value)
+    return type(value) is type(default) and value == default

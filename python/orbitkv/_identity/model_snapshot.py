@@ -2,13 +2,39 @@
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import operator
+import time
+from collections.abc import Iterator
 from typing import Any
 
 import torch
 
 from .weight_signs import modules_of, signs_of, tensors_of, uncounted
+
+# A sample waits for the GPU, so a busy server takes one only after this many times its duration.
+# An update that takes longer than that is always followed by one.
+_SAMPLE_SPACING = 200
+_MAX_SPACING_S = 1
+
+
+class SampleTimer:
+    def __init__(self) -> None:
+        self._next_s = 0.0
+
+    def is_due(self) -> bool:
+        return time.monotonic() >= self._next_s
+
+    def expire(self) -> None:
+        self._next_s = 0.0
+
+    @contextlib.contextmanager
+    def sampling(self) -> Iterator[None]:
+        start_s = time.monotonic()
+        yield
+        spacing_s = (time.monotonic() - start_s) * _SAMPLE_SPACING
+        self._next_s = start_s + min(spacing_s, _MAX_SPACING_S)
 
 
 class Snapshot:

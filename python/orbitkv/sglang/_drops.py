@@ -9,6 +9,7 @@ from __future__ import annotations
 import collections
 import threading
 from collections.abc import Iterable, Sequence
+from typing import TypeVar
 
 from .._adapter.drops import Drops, DropWatch
 from .._client.chains import Chain
@@ -16,9 +17,11 @@ from .._client.errors import RateLimitedLog
 
 _MAX_PAGES = 1 << 18
 
+_T = TypeVar("_T")
 
-class _RecentPages(collections.OrderedDict[bytes, int]):
-    def add(self, pages: Iterable[bytes], value: int = 0) -> None:
+
+class RecentPages(collections.OrderedDict[bytes, _T]):
+    def add(self, pages: Iterable[bytes], value: _T) -> None:
         for page in pages:
             self[page] = value
             self.move_to_end(page)
@@ -35,11 +38,11 @@ class DropGuard:
         self._log = RateLimitedLog()
         # A backend that is attached to a running engine cannot know the age of that engine's pages.
         self._engine_has_pages = True
-        self._asked_again = _RecentPages()
+        self._asked_again = RecentPages[int]()
         # The pages that are newer than the last drop. None if all of the engine's pages are.
-        self._newer: _RecentPages | None = None
+        self._newer: RecentPages[int] | None = None
         # Loaded pages and those that follow them, each with the last drop before that load.
-        self._from_loads = _RecentPages()
+        self._from_loads = RecentPages[int]()
 
     def engine_is_empty(self) -> None:
         with self._lock:
@@ -51,7 +54,7 @@ class DropGuard:
     def ask_again(self, pages: Sequence[bytes]) -> None:
         """SGLang is about to offer these pages a second time."""
         with self._lock:
-            self._asked_again.add(pages)
+            self._asked_again.add(pages, 0)
 
     def looked_up(self, pages: Sequence[bytes]) -> None:
         """SGLang lacks these pages, so it loads or recomputes them before it next offers them."""
@@ -99,7 +102,7 @@ class DropGuard:
         if has_manager:  # A page that no manager has had cannot be dropped.
             self._engine_has_pages = True
         if self._newer is not None:
-            self._newer.add(pages)
+            self._newer.add(pages, 0)
 
     def _are_newer(self, pages: Sequence[bytes]) -> bool:
         if self._newer is None or all(page in self._newer for page in pages):
@@ -119,5 +122,5 @@ class DropGuard:
         before = self._watch.known.last
         is_current = self._watch.follow()
         if self._watch.known.last > before and self._engine_has_pages:
-            self._newer = _RecentPages()
+            self._newer = RecentPages[int]()
         return is_current

@@ -1,42 +1,19 @@
-"""Stores the pages of a pool as they lie in memory, for engines with equal settings."""
+"""Stores the pages of a pool as they lie in memory, for engines with equal settings.
+
+This imports no SGLang.
+"""
 
 from __future__ import annotations
 
-import math
 from typing import Any, NoReturn
 
 import torch
-from sglang.srt import runtime_context
-from sglang.srt.mem_cache.hicache_storage import l3_page_span
-from sglang.srt.mem_cache.pool_host.common import HostTensorAllocator
 
 from .._adapter.options import Options
 from .._adapter.store import Store, view_at
 from .._client.cache import Cache
 from .._client.layout import Layout, Piece
-from ._identity import is_of_deepseek_v4
 from ._internals.release import UnsupportedFeature
-from ._options import options_of, startup_config
-
-_MARKER_BYTES = 64
-
-
-class RegisteredAllocator(HostTensorAllocator):  # type: ignore[misc]
-    """Allocates host pools to and from which the manager copies directly.
-
-    A connection to pinned memory can block, so nothing but copies uses this one.
-    """
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.cache = options_of(startup_config()).connect("pool", pinned=True)
-
-    def allocate(self, dims: tuple[int, ...], dtype: Any, device: str) -> Any:
-        self.dims, self.dtype = dims, dtype
-        if math.prod(dims) == 0:
-            return torch.empty(dims, dtype=dtype)
-        memory = self.cache.allocate(math.prod(dims) * dtype.itemsize)
-        return torch.frombuffer(memory, dtype=dtype).reshape(dims)
 
 
 def refuse(feature: str) -> NoReturn:
@@ -53,35 +30,16 @@ def _flattened(values: list[Any]) -> list[int]:
     return flat
 
 
-def _regions(pool: Any, page: int) -> list[tuple[int, int]]:
+def _regions(pool: Any, page: int, span: int) -> list[tuple[int, int]]:
     """The address and size of each part of a page. A pool may group the parts in lists."""
-    span = l3_page_span(pool)
     addresses, sizes = pool.get_page_buffer_meta(torch.arange(span) + page * span)
     return list(zip(_flattened(addresses), _flattened(sizes), strict=True))
 
 
-def _markers(what: str, pool: Any) -> Piece:
-    """DeepSeek V4's first pool only numbers the pages of the others. Each is stored as zeros."""
-    if type(pool).__name__ != "LogicalHostPool":
-        refuse(f"{what}, which has no pages of its own")
-    if runtime_context.get_device().device == "npu":
-        refuse("DeepSeek V4 on an NPU, where its pools have pages of different lengths")
-    return Piece(bytearray(_MARKER_BYTES * (pool.size // pool.page_size)), _MARKER_BYTES)
-
-
-def _pieces(name: str, pool: Any) -> list[Piece]:
-    """The pool describes single pages. Its first, second and last page give the strides."""
-    what = f"the host pool '{name}' ({type(pool).__name__})"
-    if pool.layout == "page_unified" and is_of_deepseek_v4(pool):
-        refuse(f"{what} in the layout page_unified (use --hicache-mem-layout page_first)")
-    if pool.allocator is None:
-        return [_markers(what, pool)]
-    if getattr(pool, "slot_state_buffers", None):
-        refuse(f"{what} with side states, whose addresses SGLang does not give")
-    if pool.layout == "layer_first" and name.endswith("indexer") and not is_of_deepseek_v4(pool):
-        refuse(f"{what} in the layout layer_first (use --hicache-mem-layout page_first)")
-    last = pool.size // l3_page_span(pool) - 1
-    pages = [_regions(pool, page) for page in (0, 1, last)]
+def pieces_of(what: str, pool: Any, span: int) -> list[Piece]:
+    """A host pool describes single pages. Its first, second and last page give the strides."""
+    last = pool.size // span - 1
+    pages = [_regions(pool, page, span) for page in (0, 1, last)]
     scales = getattr(pool, "k_scale_host", None)
     if scales is not None and scales.data_ptr() not in dict(pages[0]):
         refuse(f"{what}, whose pages lack their scales (use another --kv-cache-dtype)")
@@ -123,12 +81,3 @@ class ExactPool(Store):
         if load:
             return self.restore(keys, self._layout, pages, min_rate)
         return self.save(keys, self._layout, pages, drop_mark)
-
-
-def exact_host_pool(
-    cache: Cache, options: Options, identity: dict[str, object], name: str, pool: Any
-) -> ExactPool:
-    copier = None
-    if isinstance(pool.allocator, RegisteredAllocator):
-        copier = pool.allocator.cache
-    return ExactPool(cache, options, identity, _pieces(name, pool), l3_page_span(pool), copier)

@@ -15,14 +15,12 @@ from typing import Any
 
 import torch
 from sglang.srt import runtime_context
-from sglang.srt.environ import EnvField, envs
 from sglang.srt.mem_cache.pool_host.mha import MHATokenToKVPoolHost
 
 from .._adapter.options import Options
 from .._client.errors import Error
 from .._identity.checkpoints import other_checkpoint
 from .._identity.code_identity import describe_code, identity_of_ranks
-from .._identity.engine_code import describe_engine, identity_of_engine, plugins_in
 from .._identity.label import Label
 from .._identity.model import (
     digest,
@@ -35,11 +33,9 @@ from .._identity.model import (
 from .._identity.named_files import NamedFiles
 from .._portable.format import EXACT
 from ._device import DevicePool
+from ._process import FILE_FORMATS, environment, identity_of_packages
 from ._settings import ARGUMENTS, ENVIRONMENT
 from ._weights import WEIGHTS
-
-# Formats that read nothing but the weight files of the model's folder.
-_FILE_FORMATS = ("auto", "safetensors", "fastsafetensors", "mistral", "pt")
 
 
 def engine_identity(
@@ -88,20 +84,7 @@ def _code(label: Label, loaded_after_ns: int | None) -> dict[str, str]:
     # Decode servers and later pipeline stages build no encoder, but their pages depend on it.
     has_encoder = runtime_context.process_model_config().is_multimodal
     of_model = identity_of_ranks([describe_code(models, is_built_in, has_encoder)], 1, label)
-    version = importlib.metadata.version("sglang")
-    packages = describe_engine("sglang", version, _plugins(), loaded_after_ns)
-    return of_model | identity_of_engine([packages], label)
-
-
-def _plugins() -> list[str]:
-    """SGLANG_PLATFORM selects a platform whether or not SGLANG_PLUGINS allows it."""
-    allowed = None
-    if names := os.environ.get("SGLANG_PLUGINS"):
-        allowed = [name.strip() for name in names.split(",")]
-    platforms = allowed
-    if selected := os.environ.get("SGLANG_PLATFORM"):
-        platforms = [selected]
-    return plugins_in("sglang.srt.plugins", allowed) + plugins_in("sglang.srt.platforms", platforms)
+    return of_model | identity_of_packages(label, loaded_after_ns)
 
 
 def settings_with_pools(identity: dict[str, Any], loaded_after_ns: int | None) -> dict[str, str]:
@@ -181,7 +164,7 @@ def _in_files(
     loaded_after_ns: int | None,
     label: Label | None,
 ) -> str:
-    if load_format not in _FILE_FORMATS:
+    if load_format not in FILE_FORMATS:
         raise Error(f"they are loaded from elsewhere (load format '{load_format}')")
     if runtime_context.get_model().weight_cache_mode != "off":
         raise Error("a weight cache daemon has read the model's files at an unknown time")
@@ -224,7 +207,7 @@ def _changed_settings(files: NamedFiles, known: dict[str, str], *conditions: str
     if runtime_context.get_mm().trust_mm_content_hashes:
         conditions += ("media",)
     changed = dict(known)
-    for settings, fields in ((ARGUMENTS, _arguments(conditions)), (ENVIRONMENT, _environment())):
+    for settings, fields in ((ARGUMENTS, _arguments(conditions)), (ENVIRONMENT, environment())):
         unknown = [(name, value, default) for name, value, default in fields if name not in known]
         changed |= settings.changed(unknown, conditions, files)
     return dict(sorted(changed.items()))
@@ -237,9 +220,3 @@ def _arguments(conditions: tuple[str, ...]) -> Iterator[tuple[str, Any, Any]]:
     for name in defaults.__struct_fields__:
         if ARGUMENTS.matters(name, conditions):
             yield name, runtime_context.get_context().config_leaf(name), getattr(defaults, name)
-
-
-def _environment() -> Iterator[tuple[str, Any, Any]]:
-    for name, field in vars(type(envs)).items():
-        if isinstance(field, EnvField) and field.is_set():
-            yield name.removeprefix("SGLANG_"), field.get(), field.default

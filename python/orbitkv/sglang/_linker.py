@@ -32,11 +32,11 @@ from ._device import (
     window_pages,
 )
 from ._exact import ExactPool
+from ._fallbacks import turn_linker_off
 from ._identity import pool_identity, settings_with_pools
 from ._internals.registry import check_hooks, check_linker_hooks, check_plugin
 from ._internals.release import UnsupportedRelease
-from ._mode import off_if_incompatible
-from ._off import idle_linker
+from ._mode import if_incompatible
 from ._options import SGLangOptions, linker_options_of
 from ._pages import FIRST_POOL, MAX_QUEUED_S, PageCache, encoded
 from ._weights import WEIGHTS
@@ -68,7 +68,7 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
     ) -> None:
         options = linker_options_of(extra_config or {})
         self.forward_stream = forward_stream
-        with off_if_incompatible(self, idle_linker, options):
+        with if_incompatible(lambda reason: turn_linker_off(self, options, reason)):
             if reason := check_plugin():
                 raise Error(f"OrbitKVLinker cannot start, because {reason}")
             if reason := check_hooks() or check_linker_hooks():

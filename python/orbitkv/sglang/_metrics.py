@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 def set_mode(mode: Mode) -> None:
     if _is_enabled():
-        for each in Mode.FULL, Mode.OFF:
+        for each in Mode:
             _mode().labels(each.label).set(int(each is mode))
 
 
@@ -44,7 +44,7 @@ def _is_enabled() -> bool:
 def _mode() -> Gauge:
     from prometheus_client import Gauge
 
-    text = "1 for the mode of OrbitKV: full or off"
+    text = "1 for the mode of OrbitKV: full, basic or off"
     return Gauge("sglang:orbitkv_mode", text, ["mode"], multiprocess_mode="max")
 
 

@@ -1,4 +1,4 @@
-"""Turns the cache off on a release of SGLang that it cannot serve. This imports no SGLang."""
+"""Reports the mode, and leaves full mode on a release that breaks it. This imports no SGLang."""
 
 from __future__ import annotations
 
@@ -14,14 +14,25 @@ from ._metrics import set_mode
 from ._options import SGLangOptions
 
 
+def check_may_leave_full(options: SGLangOptions, reason: str) -> None:
+    """Raises if the user prefers no engine to one in another mode."""
+    if options.require_full_mode:
+        raise Error(f"OrbitKV cannot start, because {reason}, and {modes.OPTION} is set")
+
+
 def report_full() -> None:
     set_mode(Mode.FULL)
 
 
+def report_basic(reason: str) -> None:
+    logging.getLogger("orbitkv").warning(
+        "OrbitKV is in basic mode, so %s, because %s", Mode.BASIC.value, reason
+    )
+    set_mode(Mode.BASIC)
+
+
 def report_off(options: SGLangOptions, reason: str) -> None:
-    """Raises if the user prefers no engine to one without a cache."""
-    if options.require_full_mode:
-        raise Error(f"OrbitKV cannot start, because {reason}, and {modes.OPTION} is set")
+    check_may_leave_full(options, reason)
     logging.getLogger("orbitkv").warning(
         "OrbitKV is in off mode, so it loads and saves nothing, because %s", reason
     )
@@ -29,15 +40,11 @@ def report_off(options: SGLangOptions, reason: str) -> None:
 
 
 @contextlib.contextmanager
-def off_if_incompatible(
-    adapter: object, idle_class: Callable[[], type], options: SGLangOptions
-) -> Iterator[None]:
-    """Encloses a step of the start. If the release breaks it, the adapter becomes idle."""
+def if_incompatible(fall_back: Callable[[str], None]) -> Iterator[None]:
+    """Encloses a step of the start. If the release breaks it, `fall_back` gets the reason."""
     try:
         yield
     except Exception as error:
         if not release.explains(error):
             raise
-        report_off(options, release.describe(error))
-        vars(adapter).clear()
-        adapter.__class__ = idle_class()
+        fall_back(release.describe(error))

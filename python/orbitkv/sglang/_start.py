@@ -1,4 +1,4 @@
-"""Imports the backend, the linker and the plug-in, or else their idle forms."""
+"""Imports the backend, the linker and the plug-in, or else what replaces them."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import contextlib
 import inspect
 from collections.abc import Callable
 
-from . import _off
-from ._internals import release
+from ._fallbacks import basic_storage, idle_linker
+from ._internals import inputs, release
 
 
 def exports() -> dict[str, Callable[..., object]]:
@@ -18,14 +18,14 @@ def exports() -> dict[str, Callable[..., object]]:
         if not release.explains(error):
             raise
         reason = release.describe(error)
-    _off.set_reason(reason)
     classes: dict[str, Callable[..., object]] = {}
-    for derive in _off.idle_linker, _off.idle_storage:
+    for derive in idle_linker, basic_storage:
         with contextlib.suppress(ImportError):
-            classes[derive().__name__] = derive()
+            base = derive()
+            classes[base.__name__] = type(base.__name__, (base,), {"why_not_full": reason})
     if not classes:
         raise release.UnsupportedRelease(reason)
-    return classes | {"install": lambda: None}
+    return classes | {"install": inputs.install}
 
 
 def _full() -> dict[str, Callable[..., object]]:

@@ -11,10 +11,12 @@ from sglang.srt.mem_cache.hicache_storage import HiCacheStorage, PoolHitPolicy
 
 from .._client.chains import Chain
 from .._portable.format import EXACT
-from ._exact import RegisteredAllocator, exact_host_pool
+from ._fallbacks import basic_storage
+from ._host_pools import RegisteredAllocator, exact_host_pool
 from ._identity import pool_identity, settings_with_pools
-from ._mode import off_if_incompatible
-from ._off import idle_storage
+from ._internals.registry import missing_hooks
+from ._internals.release import UnsupportedRelease
+from ._mode import if_incompatible
 from ._options import options_of
 from ._pages import FIRST_POOL, PageCache, encoded, trailing_pages
 from ._portable import PortablePool
@@ -44,17 +46,34 @@ class OrbitKVStorage(PageCache, HiCacheStorage):  # type: ignore[misc, override,
         options = options_of(config.extra_config)
         # SGLang reads this after it has made the backend.
         config.extra_config["interface_v1"] = 1
-        with off_if_incompatible(self, idle_storage, options):
+        self._config = config
+        self._host_pools: dict[str, Any] = {}
+        with if_incompatible(self.fall_back):
+            if reason := missing_hooks():
+                raise UnsupportedRelease(reason)
             super().__init__(config, options)
 
     def register_mem_pool_host(self, pool: Any) -> None:
         super().register_mem_pool_host(pool)
-        with off_if_incompatible(self, idle_storage, self._options):
+        self._host_pools[FIRST_POOL] = pool
+        with if_incompatible(self.fall_back):
             self._open_first_pool(pool)
 
     def register_mem_host_pool_v2(self, host_pool: Any, host_pool_name: Any) -> None:
-        with off_if_incompatible(self, idle_storage, self._options):
+        self._host_pools.setdefault(str(host_pool_name), host_pool)
+        with if_incompatible(self.fall_back):
             self._open_further_pool(host_pool, str(host_pool_name))
+
+    def fall_back(self, reason: str) -> None:
+        """SGLang already holds this object, so it becomes a backend in basic mode."""
+        config, pools = self._config, self._host_pools
+        WEIGHTS.detach()
+        if hasattr(self, "_pools"):
+            self.close()
+        backend: Any = self
+        vars(backend).clear()
+        backend.__class__ = basic_storage()
+        backend.begin(config, reason, pools)
 
     def _open_first_pool(self, pool: Any) -> None:
         self.page_tokens = pool.page_size  # Lookups arrive even if storage stays off.

@@ -23,8 +23,9 @@ from .._identity.unknown import REPORTED, Unknown
 from .._identity.weight_signs import Signs
 from .._identity.weights import Checksums, Weights
 from ._internals import release
+from ._internals.inputs import from_all_ranks
 from ._internals.registry import check_hooks
-from ._internals.scheduler import SchedulerView, from_all_ranks, from_control_group
+from ._internals.scheduler import SchedulerView, from_control_group
 from ._memory import current_checksum, current_signs, has_second_source, is_plain, loaded_checksum
 from ._metrics import set_unshared
 from ._mode import report_off
@@ -133,6 +134,10 @@ class WeightWatcher:
             else:
                 self.distrust("the model has loaded weights from a second folder or repository")
         self._publish()
+
+    def detach(self) -> None:
+        """The backend has left full mode, which is as if the engine had another one."""
+        self._loaded_files, self._options, self._needs_origin = None, None, False
 
     def distrust(self, reason: str) -> None:
         """The identity may not name what was loaded."""

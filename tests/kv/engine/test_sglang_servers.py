@@ -5,11 +5,12 @@ from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import pytest
-from engines import SUPPORT, model, tokens
+from engines import SUPPORT, model, tiny_model, tokens
 from fakegpu import Driver, build_driver
 from kvharness import Deployment
 from kvrequests import Line, line_of, logged
-from sglang_servers import LORA, PATHS, TOKEN_BYTES, Server, run_script
+from sglang_engines import BASIC
+from sglang_servers import ADMIN, LORA, PATHS, TOKEN_BYTES, Server, run_script
 from sharing import FETCHED, LOADED, SAVED, peers, saving
 
 from orbitkv import cli
@@ -193,6 +194,19 @@ def test_an_evicted_prefix_is_saved_again_but_a_dropped_one_is_not(site):
         assert server.generate(prompt + tokens(own.name, 64)).cached == 320
         server.flush()
         assert own.metric(SAVED) - before == saved * TOKEN_BYTES
+
+
+def test_basic_mode_hits_until_an_update(sglang_launcher, kv):
+    """test_sglang_basic.py has the other cases."""
+    options, prompt = PATHS["hicache"](kv.manager()) | ADMIN, tokens("basic", 330)
+    server = Server(sglang_launcher, kv, options, {"CHANGE_OF_SGLANG": BASIC})
+    cold = server.generate(prompt)
+    server.flush()
+    restored = server.generate(prompt)
+    assert restored.loaded == 320 and restored.matches(cold)
+    assert "OrbitKV is in basic mode" in server.log()
+    server.update(tiny_model("qwen3"))
+    assert server.generate(prompt).cached == 0
 
 
 def test_the_linker_on_device_pools_and_the_fake_gpu(sglang_launcher, kv, tmp_path):

@@ -89,7 +89,7 @@ def test_stored_pages_hit_on_each_path(tmp_path, path):
     unpack_release(tmp_path / "python")
     env = {"PYTHONPATH": str(tmp_path / "python")}
     models = [{}, {"tp_size": 2}, {"model_path": make_olmo3(tmp_path)}]
-    if path == "linker":  # HiCache has no CPU kernel that copies MLA pages to the host.
+    if path == "linker":
         models.append({"model_path": make_mla(tmp_path), "tp_size": 2})
     with launching(tmp_path, env) as launcher, Deployment(tmp_path) as kv:
         manager, prompt = kv.manager(), tokens(1, 270)

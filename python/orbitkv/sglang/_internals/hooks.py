@@ -16,12 +16,12 @@ from sglang.srt.plugins.hook_registry import HookType
 from ..._adapter.store import KEEPS_BLOCKS
 from ..._portable.format import EXACT
 from .._advice import advice
-from .._exact import RegisteredAllocator
+from .._host_pools import RegisteredAllocator
 from .._lora import ADAPTERS
 from .._options import names_this_backend, options_of, startup_config
 from .._storage import OrbitKVStorage
 from .._weights import WEIGHTS
-from . import linking, requests, resave, transfers
+from . import inputs, linking, requests, resave, transfers
 from .registry import Hook, add_for_linker, add_optional, add_safeguards
 from .scheduler import SchedulerView, from_control_group, hicache_settings
 from .stale import STALE
@@ -113,6 +113,8 @@ def install() -> None:
         Hook(after, f"{_SCHEDULER}._run_lora_update", _after_lora_update),
         otherwise="LoRA adapters that are loaded at run time share no pages",
     )
+    # These come last, so that they enclose _after_start(), which can still leave full mode.
+    inputs.install()
 
 
 def _before_loading(scheduler: object, *_args: object, **_kwargs: object) -> None:
@@ -121,8 +123,12 @@ def _before_loading(scheduler: object, *_args: object, **_kwargs: object) -> Non
 
 
 def _after_start(_result: object, scheduler: Any, *_args: object, **_kwargs: object) -> None:
+    assert WEIGHTS.scheduler is not None
+    tree = getattr(scheduler, "tree_cache", None)
+    if (backend := resave.backend_of(tree)) and (reason := WEIGHTS.scheduler.missing_names()):
+        backend.fall_back(reason)
     WEIGHTS.after_start()
-    backend = resave.backend_of(getattr(scheduler, "tree_cache", None))
+    backend = resave.backend_of(tree)
     if backend is None or WEIGHTS.off_reason:
         return
     backend.drops.engine_is_empty()
@@ -222,7 +228,10 @@ def _choose_allocator(chosen: type, allocator_type: str) -> type:
     """SGLang allocates its host pools before it makes the backend."""
     if allocator_type != "dynamic":
         return chosen
-    config = startup_config()
+    try:
+        config = startup_config()
+    except AttributeError:  # On such a release, the backend warns that it copies each page twice.
+        return chosen
     if not names_this_backend(config):
         return chosen
     if options_of(config).share != EXACT:

@@ -1,7 +1,7 @@
 """Installs hooks, and tells which have failed.
 
-SGLang only logs a hook that it cannot apply, and starts without it. So this reads the private
-HookRegistry._patched. A public query, or an option to require a hook, would replace that.
+SGLang may start without a hook that it cannot apply. So this reads the private
+HookRegistry._patched. A public query would replace that.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 
 from . import names
 from .release import SUPPORTED
+from .wrapping import wrap
 
 
 class Hook(NamedTuple):
@@ -66,7 +67,7 @@ def _register(hook: Hook) -> None:
         return None
 
     _hooks.append(hook)
-    HookRegistry.register(hook.target, guarded, hook.when)
+    wrap(hook.target, guarded, hook.when)
 
 
 @functools.cache
@@ -116,15 +117,22 @@ def check_plugin() -> str | None:
     )
 
 
-def check_hooks() -> str | None:
-    """Returns why storage must stay off, if it must. A missing optional hook only warns."""
-    if reason := check_plugin():
-        return reason
+def missing_hooks() -> str | None:
+    """Returns what this release lacks of the safeguards, if the plug-in has run."""
+    if not _safeguards:
+        return None
     if not hasattr(HookRegistry, "_patched"):
         return lacks(["HookRegistry._patched"])
-    working = _working_targets()
-    if missing := [*_missing_names(), *_safeguards - working]:
+    if missing := [*_missing_names(), *_safeguards - _working_targets()]:
         return lacks(missing)
+    return None
+
+
+def check_hooks() -> str | None:
+    """Returns why storage must stay off, if it must. A missing optional hook only warns."""
+    if reason := check_plugin() or missing_hooks():
+        return reason
+    working = _working_targets()
     for target, cost in _optional.items():
         if target not in working:
             logging.getLogger("orbitkv").warning("%s, because %s", cost, lacks([target]))

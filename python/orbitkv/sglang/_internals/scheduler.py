@@ -47,6 +47,9 @@ class SchedulerView:
         """Returns why storage must stay off, as it must if the methods below cannot work."""
         if runtime_context.get_context().config_leaf("forward_hooks"):
             return "no cache key can cover what the functions of --forward-hooks do to the KV"
+        return self.missing_names()
+
+    def missing_names(self) -> str | None:
         missing = []
         for name in _NAMES:
             try:
@@ -98,15 +101,8 @@ def hicache_settings(scheduler: Any) -> HiCacheSettings:
     )
 
 
-def from_all_ranks(value: object) -> list[Any]:
-    """Waits until every rank of the engine has called it, and returns their values."""
-    from sglang.srt.distributed.parallel_state import get_world_group
-
-    return list(get_world_group().all_gather_object(value))
-
-
 def from_control_group(value: object) -> list[Any]:
-    """Likewise, for the ranks that handle a control request in the same step as this one."""
+    """Gathers the values of the ranks that handle a control request in the same step."""
     from sglang.srt.distributed.communication_op import control_request_all_gather_object
 
     return list(control_request_all_gather_object(value))

@@ -13,6 +13,7 @@ import torch
 from vllm.sampling_params import SamplingParams
 from vllm.v1.request import Request
 
+from ..._adapter.modes import is_unset
 from ..._client.errors import Error
 from ..._identity.model import fields_of, portable
 from .._common.options import ConnectorOptions
@@ -147,12 +148,6 @@ class PlainRequests:
         return (
             params is not None
             and request.prompt_token_ids is not None
-            and all(_is_unset(getattr(request, n, ...), d) for n, d in self._arguments.items())
-            and all(_is_unset(getattr(params, n), d) for n, d in self._parameters.items())
+            and all(is_unset(getattr(request, n, ...), d) for n, d in self._arguments.items())
+            and all(is_unset(getattr(params, n), d) for n, d in self._parameters.items())
         )
-
-
-def _is_unset(value: object, default: object) -> bool:
-    if default is None:  # vLLM may replace that with an empty list.
-        return value is None or (isinstance(value, list) and not value)
-    return type(value) is type(default) and value == default

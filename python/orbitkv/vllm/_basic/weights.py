@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import multiprocessing
-import time
 import weakref
 from collections.abc import Iterator
 from typing import Any
@@ -16,14 +15,9 @@ from torch.utils.hooks import RemovableHandle
 from ..._client.errors import Error
 from ..._identity.code_identity import describe_code, identity_of_ranks
 from ..._identity.model_edits import ModelEdits, Writer
-from ..._identity.model_snapshot import Snapshot, find_models
+from ..._identity.model_snapshot import SampleTimer, Snapshot, find_models
 from ..._identity.weight_checksum import checksum
 from ..._identity.weight_signs import versions_of
-
-# A sample waits for the GPU, so a busy server takes one only after this many times its duration.
-# An update that takes longer than that is always followed by one.
-_SAMPLE_SPACING = 200
-_MAX_SPACING_S = 1
 
 
 class Weights:
@@ -41,7 +35,7 @@ class Weights:
         self._checksum, self._edits = checksum(models), ModelEdits(models)
         # vLLM's own processes are children. Any other can write to the model between two steps.
         self.is_exposed = multiprocessing.parent_process() is None
-        self._next_sample_s = 0.0
+        self._timer = SampleTimer()
         self._is_verified = False  # Before the first transfer, the scheduler cannot see a reset.
         self._has_run = False  # Only a forward pass shows which buffers are scratch memory.
         self._has_changed_buffers = False
@@ -56,7 +50,7 @@ class Weights:
 
     def suspect(self) -> None:
         """The engine has been idle, which is when programs update it."""
-        self._next_sample_s = 0
+        self._timer.expire()
 
     def check(self, starts_requests: bool = False) -> None:
         """Call it in each step that starts a request or a transfer, and in all if `is_exposed`."""
@@ -107,16 +101,13 @@ class Weights:
     def _have_signs(self, models: list[Any], snapshot: Snapshot, starts_requests: bool) -> bool:
         if snapshot.has_other_members() or (starts_requests and snapshot.lacks_counters):
             return True
-        start_s = time.monotonic()
-        is_due = start_s >= self._next_sample_s or self.is_exposed
+        is_due = self._timer.is_due() or self.is_exposed
         # PyTorch numbers the hooks of the whole process.
         if not is_due and RemovableHandle.next_id == self._next_hook:
             return versions_of(snapshot.tensors) != snapshot.signs.versions
         self._next_hook = RemovableHandle.next_id
-        has_signs = snapshot.has_other_samples() or self._edits.has_other_fields(models)
-        spacing_s = (time.monotonic() - start_s) * _SAMPLE_SPACING
-        self._next_sample_s = start_s + min(spacing_s, _MAX_SPACING_S)
-        return has_signs
+        with self._timer.sampling():
+            return snapshot.has_other_samples() or self._edits.has_other_fields(models)
 
 
 def _alive(references: list[weakref.ref[Any]]) -> list[Any]:

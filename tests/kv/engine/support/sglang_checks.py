@@ -76,8 +76,9 @@ def check_each_missing_hook_is_named():
         with sglang_without(target), starting_scheduler(), warns(target):
             backend = attach()
             WEIGHTS.after_start()
-            backend.clear()
-            assert not saves(backend), target
+            backend.batch_set_v1([target], slots(0))
+            assert backend.batch_exists([target]) == 0, target
+        assert not attach().exists(target), target
     for target in registry._optional:
         with sglang_without(target), warns(target):
             assert saves(attach()), target

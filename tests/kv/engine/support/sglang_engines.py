@@ -1,4 +1,4 @@
-"""Makes the tiny models that only SGLang runs."""
+"""Makes the tiny models that only SGLang runs, and makes SGLang look like another release."""
 
 import json
 import subprocess
@@ -7,6 +7,15 @@ from engines import DEADLINE_S, TOOL
 
 # SGLang's name for Nemotron-H's n_groups.
 MAMBA = {"max_mamba_cache_size": 32, "json_model_override_args": json.dumps({"mamba_n_groups": 2})}
+# For CHANGE_OF_SGLANG.
+RELEASE = """import importlib.metadata, pkgutil
+version = importlib.metadata.version
+importlib.metadata.version = lambda name: "{}" if name == "sglang" else version(name)
+def find(name):
+    return pkgutil.resolve_name("sglang.srt." + name)
+"""
+NEWER = RELEASE.format("1.1.0")
+BASIC = NEWER + "vars(find('session.streaming_session')).pop('is_virtual_node', None)"
 MAKE_OLMO3 = """import sys, tiny_models as tiny
 layers = [tiny.WINDOW, tiny.WINDOW, tiny.WINDOW, tiny.FULL]
 tiny.KINDS["olmo3"] = "Olmo3Config", {"sliding_window": 96, "layer_types": layers}

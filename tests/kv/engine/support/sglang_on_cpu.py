@@ -5,7 +5,9 @@ host. The scheduler, the radix tree, the host pools and the storage threads rema
 `python -m sglang_on_cpu ARGS...` is `python -m sglang.launch_server ARGS...`.
 """
 
+import collections
 import importlib.machinery
+import importlib.metadata
 import os
 import sys
 import types
@@ -31,7 +33,9 @@ class Absent(types.ModuleType):
 
 
 def to_host(src_ptrs, dst_ptrs, src_indices, dst_indices, page_size):
-    layers = len(src_ptrs) // 2  # all K layers, then all V layers
+    layers = len(src_ptrs) // len(
+        dst_ptrs
+    )  # all K layers, then all V layers; MLA has only one kind
     pages, tokens = dst_indices // page_size, dst_indices % page_size
     for index, source in enumerate(src_ptrs):
         dst_ptrs[index // layers][pages, index % layers, tokens] = source[src_indices]
@@ -57,6 +61,27 @@ def with_window_slots(attend):
     return corrected
 
 
+def allocate(starts, ends, last_slots, free_pages, out, _batch_size, page_size):
+    pages, slots = iter(free_pages.tolist()), []
+    for start, end, last in zip(starts.tolist(), ends.tolist(), last_slots.tolist(), strict=True):
+        slot = last
+        for position in range(start, end):
+            slot = slot + 1 if position % page_size else next(pages) * page_size
+            slots.append(slot)
+    out.copy_(torch.tensor(slots))
+
+
+def allocate_without_triton():
+    """SGLang 0.5 has only kernels for that, which are indexed by their grid."""
+    from sglang.srt.mem_cache.allocator import paged
+
+    def allocate_one(ends, *others):
+        allocate(ends - 1, ends, *others)
+
+    paged.alloc_extend_kernel = collections.defaultdict(lambda: allocate)
+    paged.alloc_decode_kernel = collections.defaultdict(lambda: allocate_one)
+
+
 def install():
     os.environ["SGLANG_USE_CPU_ENGINE"] = "1"
     for name in ("sgl_kernel", "sgl_kernel.kvcacheio", "sgl_kernel.mamba"):
@@ -68,15 +93,19 @@ def install():
     torch.cpu.Stream.synchronize = lambda self: None
 
     from sglang.srt.layers.attention.torch_native_backend import TorchNativeAttnBackend as Backend
-    from sglang.srt.mem_cache.pool_host import common, mha
+    from sglang.srt.mem_cache.pool_host import common, mha, mla
 
-    Backend._run_sdpa_forward_extend = with_window_slots(Backend._run_sdpa_forward_extend)
-    Backend._run_sdpa_forward_decode = with_window_slots(Backend._run_sdpa_forward_decode)
     Backend.get_cpu_graph_seq_len_fill_value = lambda self: 1  # DP attention pads its batches.
     common._cuda_host_register = common._cuda_host_unregister = lambda *args, **kwargs: None
-    mha._cuda_host_unregister = common._cuda_host_unregister
-    mha.transfer_kv_all_layer_direct_lf_pf = to_host
-    mha.transfer_kv_per_layer_direct_pf_lf = to_device
+    for pools in mha, mla:
+        pools._cuda_host_unregister = common._cuda_host_unregister
+        pools.transfer_kv_all_layer_direct_lf_pf = to_host
+        pools.transfer_kv_per_layer_direct_pf_lf = to_device
+    if importlib.metadata.version("sglang").startswith("0."):
+        allocate_without_triton()
+        return  # Basic mode caches none of the models below.
+    Backend._run_sdpa_forward_extend = with_window_slots(Backend._run_sdpa_forward_extend)
+    Backend._run_sdpa_forward_decode = with_window_slots(Backend._run_sdpa_forward_decode)
     sglang_mamba_on_cpu.install(to_device)
     sglang_delta_net_on_cpu.install()
     sglang_drafts_on_cpu.install()

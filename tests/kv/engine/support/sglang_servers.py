@@ -200,14 +200,17 @@ class Server(Client):
     def log(self):
         return self._log.read_text()
 
+    def metrics(self):
+        return request("127.0.0.1", self.port, "GET", "/metrics")[1]
+
     def metric(self, name):
-        lines = request("127.0.0.1", self.port, "GET", "/metrics")[1].splitlines()
+        lines = self.metrics().splitlines()
         return sum(float(line.split()[-1]) for line in lines if line.startswith(f"sglang:{name}{{"))
 
-    def modes(self):
-        text = request("127.0.0.1", self.port, "GET", "/metrics")[1]
-        series = re.findall(r'^sglang:orbitkv_mode\{mode="(\w+)"\} (\S+)$', text, re.M)
-        return {mode: float(value) for mode, value in series}
+    def mode(self):
+        """That of all ranks."""
+        series = r'^sglang:orbitkv_mode\{mode="(\w+)"\} 1\.0$'
+        return " and ".join(re.findall(series, self.metrics(), re.M))
 
     def run(self, prompt, max_tokens=12, **fields):
         """The result has the form of vLLM's driver, but `cached` counts only loaded tokens."""

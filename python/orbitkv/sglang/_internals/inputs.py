@@ -1,0 +1,156 @@
+"""All that basic mode takes from SGLang's scheduler. Importing this module does not import SGLang.
+
+It sees each message to the scheduler before SGLang does. Calls of the backend for each request, and
+before a change of the weights, would replace this module.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import time
+from array import array
+from collections.abc import Callable, Sequence
+from typing import Any, Protocol
+
+from ..._adapter.names import missing_from
+from ..._client.errors import Error
+from ..._identity.file_changes import hold_folder
+from .wrapping import wrap
+
+_SCHEDULER = "sglang.srt.managers.scheduler.Scheduler"
+_NAMES = {
+    "sglang.srt.managers.scheduler:Scheduler": ["process_input_requests(inputs)", "is_fully_idle()"]
+}
+# Ranks must release the messages in the same step, so a count limits the wait, to at least 60 s.
+_MAX_HELD_STEPS, _HELD_STEP_S = 60_000, 0.001
+
+
+class Reader(Protocol):
+    def read(self, messages: Sequence[Any]) -> int:
+        """Returns how many of them precede the one that ends basic mode, alike on all ranks."""
+
+    def turn_off(self, reason: str) -> None: ...
+
+
+class Inputs:
+    """One for each process. Only the scheduler's thread may call it.
+
+    The message that ends basic mode may be a weight update. SGLang would refuse its flush, or even
+    crash, while a save is pending or a queued request has loaded pages. Cancelling those needs many
+    private names, so that message and all later ones wait until the engine is idle.
+    """
+
+    def __init__(self) -> None:
+        self._began_ns: int | None = None  # when the scheduler's constructor began
+        self._has_started = False
+        self._at_start: Callable[[int], Reader | None] | None = None
+        self._reader: Reader | None = None
+        self._held: list[Any] = []
+        self._held_steps = 0
+
+    def call_at_start(self, start: Callable[[int], Reader | None]) -> None:
+        """`start` gets a time before the load. Its result, if any, reads every message.
+
+        This raises if that is not possible.
+        """
+        if self._has_started:
+            raise Error("basic mode cannot be attached to a running server")
+        if self._began_ns is None:
+            raise Error("basic mode needs its plug-in to wrap Scheduler.__init__")
+        if missing := missing_from(_NAMES):
+            raise Error(f"basic mode needs {', '.join(missing)}")
+        self._at_start = start
+
+    def construct(
+        self, original: Callable[..., None], scheduler: Any, *args: object, **kwargs: object
+    ) -> None:
+        self._began_ns = time.time_ns()
+        # On a release that lacks these names, the backend turns itself off.
+        with contextlib.suppress(ImportError, AttributeError, ValueError):
+            given = server_arguments()
+            hold_folder(given.model_path, self._began_ns)
+        original(scheduler, *args, **kwargs)
+        self._has_started = True
+        if self._at_start is not None:
+            self._reader = self._at_start(self._began_ns)
+        if self._reader is not None:
+            # Without the keys before them, the pages of generated tokens are not saved.
+            with contextlib.suppress(AttributeError):
+                scheduler.tree_cache.hicache_storage_pass_prefix_keys = True
+
+    def process(
+        self, original: Callable[..., object], scheduler: Any, *args: Any, **kwargs: object
+    ) -> object:
+        if self._reader is None:
+            return original(scheduler, *args, **kwargs)
+        if not args or not isinstance(args[0], list):
+            self._reader.turn_off("process_input_requests() has not got a list of messages")
+            return original(scheduler, *args, **kwargs)
+        messages, *others = args
+        harmless = self._reader.read(messages)
+        if self._held:
+            messages = self._hold_or_release(scheduler, messages)
+        elif harmless < len(messages):
+            messages, self._held = messages[:harmless], messages[harmless:]
+        return original(scheduler, messages, *others, **kwargs)
+
+    def _hold_or_release(self, scheduler: Any, messages: list[Any]) -> list[Any]:
+        self._held += messages
+        self._held_steps += 1
+        if not scheduler.is_fully_idle():
+            if self._held_steps < _MAX_HELD_STEPS:
+                time.sleep(_HELD_STEP_S)
+                # An abort may be for a running request or for a held one, so it goes to both.
+                return [each for each in messages if type(each).__name__ == "AbortReq"]
+            logging.getLogger("orbitkv").warning(
+                "SGLang has not become idle within %d steps, so it may refuse to flush its cache",
+                _MAX_HELD_STEPS,
+            )
+        released, self._held = self._held, []
+        return released
+
+
+INPUTS = Inputs()
+
+
+def install() -> None:
+    """They are installed in every mode, since a backend can leave full mode while it starts."""
+    from sglang.srt.plugins.hook_registry import HookType
+
+    wrap(f"{_SCHEDULER}.__init__", INPUTS.construct, HookType.AROUND)
+    wrap(f"{_SCHEDULER}.process_input_requests", INPUTS.process, HookType.AROUND)
+
+
+def server_arguments() -> Any:
+    """Its fields have what the user has passed."""
+    from sglang.srt.runtime_context import get_server_args
+
+    return get_server_args()
+
+
+def model_config() -> Any:
+    from sglang.srt.runtime_context import process_model_config
+
+    return process_model_config()
+
+
+def page_keys(
+    tokens: array[int], extra_key: str | None, salt: str | None, page_tokens: int
+) -> list[bytes]:
+    """The keys under which SGLang looks up the whole pages of this prompt."""
+    from sglang.srt.mem_cache.radix_cache import RadixKey
+    from sglang.srt.mem_cache.utils import get_storage_hash_str
+
+    whole = tokens[: len(tokens) - len(tokens) % page_tokens]
+    if not whole:
+        return []
+    key = RadixKey(whole, extra_key=extra_key, cache_salt=salt)
+    return [each.encode() for each in get_storage_hash_str(key, None, page_size=page_tokens)]
+
+
+def from_all_ranks(value: object) -> list[Any]:
+    """Waits until every rank of the engine has called it, and returns their values."""
+    from sglang.srt.distributed.parallel_state import get_world_group
+
+    return list(get_world_group().all_gather_object(value))
