@@ -23,12 +23,13 @@ import numpy
 import torch
 
 from .._client.errors import Error
-from .code_sources import Sources, bytecode, of_folder
+from .code_sources import Sources, bytecode
 from .label import Label, Package
 from .libraries import ENGINES, is_library, spec_of, version_of
 from .model import digest
 from .model_code import Addition, foreign_code, is_from
 from .published import PUBLISHED_ACTIVATIONS
+from .source_files import of_folder
 from .unknown import Unknown, unknown
 from .weight_checksum import is_readable, tensor_checksums
 from .weight_signs import modules_of
@@ -144,7 +145,7 @@ def _describe_libraries(used_modules: Iterable[str]) -> list[Package]:
             if len(below) > 1 and below[0] == "models":
                 model = root / "models" / below[1]  # In timm, a model is a single file.
                 folders.add((package, model if model.is_dir() else model.parent))
-    return [Package(name, version_of(name), of_folder(each, "models")) for name, each in folders]
+    return [Package(name, version_of(name), of_folder(each, ["models"])) for name, each in folders]
 
 
 def _describe_activations() -> list[Package]:

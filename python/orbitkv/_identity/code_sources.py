@@ -10,11 +10,8 @@ import ast
 import collections
 import hashlib
 import inspect
-import os
 import sys
-import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import CodeType
 from typing import Any
@@ -23,6 +20,7 @@ from .._client.errors import Error
 from .label import Package
 from .libraries import ENGINES, has_distribution, is_library, spec_of, version_of
 from .model import digest
+from .source_files import of_folder, read_source
 
 # transformers copies a model's own files into this package, beside those of other models.
 _REMOTE_CODE = "transformers_modules"
@@ -32,9 +30,6 @@ _FRAMEWORKS = (*ENGINES, "compressed_tensors", "peft")
 _TELEMETRY = ("opentelemetry", "sentry_sdk")
 # In packages, the search for imports ends after about half a second of parsing.
 _MAX_PARSED_BYTES = 2 << 20
-# An engine has thousands of files, which a start reads from a cold disk or over a network.
-_READ_THREADS = 16
-_FILES_PER_TASK = 64
 
 
 class Sources:
@@ -81,7 +76,7 @@ class Sources:
         """The version stands for compiled code."""
         if name not in self.packages:
             version = version_of(name)
-            folders = [of_folder(root, "", self._loaded_before_ns) for root in _roots_of(name)]
+            folders = [of_folder(root, (), self._loaded_before_ns) for root in _roots_of(name)]
             self.packages[name] = Package(name, version, digest([version, folders]))
         return self.packages[name]
 
@@ -103,7 +98,7 @@ class Sources:
             path, home = pending.popleft()  # `home` is empty outside a package.
             if home and parsed_bytes > _MAX_PARSED_BYTES:
                 continue
-            source = _read(path, self._loaded_before_ns)
+            source = read_source(path, self._loaded_before_ns)
             if home:
                 parsed_bytes += len(source)
             else:
@@ -170,48 +165,6 @@ def _files_of(module: str) -> list[Path]:
 def _files_at(base: Path) -> list[Path]:
     files = [base.parent / f"{base.name}.py", base / "__init__.py"]
     return [each for each in files if each.is_file()]
-
-
-def of_folder(folder: str | Path, without: str = "", loaded_before_ns: int | None = None) -> str:
-    """Of the Python files below it, except for its entry `without` and editors' hidden ones.
-
-    It raises if one has been written since `loaded_before_ns`.
-    """
-
-    def hash_files(names: list[str]) -> list[str]:
-        sources = (_read(os.path.join(folder, name), loaded_before_ns) for name in names)
-        return [hashlib.sha256(source).hexdigest() for source in sources]
-
-    names = list(_python_files(os.path.realpath(folder), without, ()))
-    tasks = [names[i : i + _FILES_PER_TASK] for i in range(0, len(names), _FILES_PER_TASK)]
-    with ThreadPoolExecutor(_READ_THREADS) as pool:
-        return digest([names, [each for hashes in pool.map(hash_files, tasks) for each in hashes]])
-
-
-def _read(path: str | Path, loaded_before_ns: int | None) -> bytes:
-    """The change time would also move when an installer links the file into another environment."""
-    with open(path, "rb", buffering=0) as file:
-        source = file.readall()
-        written_ns = os.fstat(file.fileno()).st_mtime_ns
-    if loaded_before_ns and loaded_before_ns <= written_ns <= time.time_ns():
-        raise Error(f"{str(path)!r} has changed while the engine was starting")
-    return source
-
-
-def _python_files(folder: str, without: str, parents: tuple[str, ...]) -> Iterator[str]:
-    """Their relative names, in order. All paths are real ones, so that a loop of links shows."""
-    with os.scandir(folder) as listing:
-        entries = sorted(listing, key=lambda entry: entry.name)
-    parents = (*parents, folder)
-    for entry in entries:
-        if entry.name.startswith(".") or entry.name in (without, "__pycache__"):
-            continue
-        if entry.is_dir():
-            inner = os.path.realpath(entry.path) if entry.is_symlink() else entry.path
-            if inner not in parents and os.access(inner, os.X_OK):  # Else no import gets in.
-                yield from (f"{entry.name}/{name}" for name in _python_files(inner, "", parents))
-        elif entry.name.endswith(".py") and entry.is_file():
-            yield entry.name
 
 
 def bytecode(code: CodeType) -> str:

@@ -13,11 +13,12 @@ from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 
 from .code_identity import LIBRARIES, unknown_code
-from .code_sources import Sources, of_folder
+from .code_sources import Sources
 from .label import Label, Package
 from .libraries import is_library
 from .model import digest
 from .published import PUBLISHED
+from .source_files import READ_AHEAD, of_folder
 
 # A build writes its commit and its version into this file.
 _GENERATED = "_version.py"
@@ -74,7 +75,8 @@ def files_of(engine: str, loaded_before_ns: int | None = None) -> str:
     """The digest that published.py lists for a release. A process reads the files only once."""
     folders = tuple(sys.modules[engine].__path__)
     if folders not in _digests:
-        found = [of_folder(each, _GENERATED, loaded_before_ns) for each in folders]
+        READ_AHEAD.stop()
+        found = [of_folder(each, [_GENERATED], loaded_before_ns) for each in folders]
         _digests[folders] = digest(found)[:32]
     return _digests[folders]
 

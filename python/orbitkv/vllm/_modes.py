@@ -6,6 +6,7 @@ import contextlib
 import importlib
 import inspect
 
+from .._identity.source_files import read_ahead
 from ._common.client_inputs import OWN_NAMES
 from ._internals import frontend, name_checks, names, release
 
@@ -13,6 +14,7 @@ from ._internals import frontend, name_checks, names, release
 def choose_connector() -> type:
     """Raises for what a supported release refuses, for open inputs, or without connectors."""
     frontend.close_inputs()
+    read_ahead("vllm")  # vLLM imports a connector while it makes its configuration.
     try:
         release.check_version()
         name_checks.check_names(names.ANY, names.CONNECTOR, names.PREEMPTIONS)

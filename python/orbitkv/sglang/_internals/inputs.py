@@ -16,12 +16,14 @@ from typing import Any, Protocol
 from ..._adapter.names import missing_from
 from ..._client.errors import Error
 from ..._identity.file_changes import hold_folder
+from ..._identity.source_files import read_ahead
 from .wrapping import wrap
 
 _SCHEDULER = "sglang.srt.managers.scheduler.Scheduler"
 _NAMES = {
     "sglang.srt.managers.scheduler:Scheduler": ["process_input_requests(inputs)", "is_fully_idle()"]
 }
+_BACKEND_ARGUMENTS = ("hicache_storage_backend", "unified_cache_external_linker_backend")
 # Ranks must release the messages in the same step, so a count limits the wait, to at least 60 s.
 _MAX_HELD_STEPS, _HELD_STEP_S = 60_000, 0.001
 
@@ -70,6 +72,8 @@ class Inputs:
         with contextlib.suppress(ImportError, AttributeError, ValueError):
             given = server_arguments()
             hold_folder(given.model_path, self._began_ns)
+            if any(getattr(given, name, None) == "dynamic" for name in _BACKEND_ARGUMENTS):
+                read_ahead("sglang")
         original(scheduler, *args, **kwargs)
         self._has_started = True
         if self._at_start is not None:

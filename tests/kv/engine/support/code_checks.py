@@ -12,10 +12,12 @@ import time
 import types
 import weakref
 from pathlib import Path
-from unittest import mock
+from unittest import TestCase, mock
 
 import torch
 
+from orbitkv._client.errors import Error
+from orbitkv._identity import source_files
 from orbitkv._identity.code_identity import LIBRARIES, Code, describe_code, identity_of_ranks
 from orbitkv._identity.engine_code import describe_engine, identity_of_engine, plugins_in
 from orbitkv._identity.label import Label
@@ -200,6 +202,29 @@ def check_engines():
     assert after_writing("nothing") == packages(plugin)
     for name in "tuning/__init__.py", "other.py":
         assert after_writing(name) != after_writing(name), name
+
+
+def check_reading_ahead():
+    """The later pass opens only the files that have changed, and still notices each of those."""
+    with on_path({f"motor/{name}.py": "EPSILON = 1" for name in "abc"}) as site:
+        folder, ahead = site / "motor", source_files.ReadAhead()
+        original = source_files.of_folder(folder)
+        ahead.start([str(folder)])
+        for thread in ahead._threads:
+            thread.join(60)
+        with (
+            mock.patch.object(source_files, "READ_AHEAD", ahead),
+            mock.patch.object(source_files, "read_source", wraps=source_files.read_source) as read,
+        ):
+            assert source_files.of_folder(folder) == original and read.call_count == 0
+            with TestCase().assertRaisesRegex(Error, "has changed while"):
+                source_files.of_folder(folder, (), time.time_ns() - 60 * 10**9)
+            (folder / "new").write_text("EPSILON = 2")
+            shutil.copystat(folder / "b.py", folder / "new")
+            (folder / "new").replace(folder / "b.py")
+            patched = source_files.of_folder(folder)
+            assert read.call_count == 1
+        assert patched == source_files.of_folder(folder) != original
 
 
 def check_a_worker_that_is_installed_late():
@@ -431,6 +456,7 @@ check_sources()
 check_helpers()
 check_a_librarys_name_exempts_no_hook_and_no_layer()
 check_engines()
+check_reading_ahead()
 check_a_worker_that_is_installed_late()
 check_compilation()
 check_files_that_change_after_the_import()
