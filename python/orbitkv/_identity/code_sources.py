@@ -10,6 +10,7 @@ import ast
 import collections
 import hashlib
 import inspect
+import os
 import sys
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -18,7 +19,7 @@ from typing import Any
 
 from .._client.errors import Error
 from .label import Package
-from .libraries import ENGINES, has_distribution, is_library, spec_of, version_of
+from .libraries import ENGINES, has_distribution, is_library, share_of, spec_of, version_of
 from .model import digest
 from .source_files import of_folder, read_source
 
@@ -80,6 +81,19 @@ class Sources:
             self.packages[name] = Package(name, version, digest([version, folders]))
         return self.packages[name]
 
+    def _of_share(self, module: str) -> Package:
+        """Of a namespace package, without the parts that this module cannot need."""
+        package, (providers, version, others) = module.partition(".")[0], share_of(module)
+        name = f"{package} ({providers or 'no distribution'})"
+        if name not in self.packages:
+            folders = [
+                of_folder(root, others, self._loaded_before_ns)
+                for root in _roots_of(package)
+                if set(os.listdir(root)) - {*others, "__pycache__"}
+            ]
+            self.packages[name] = Package(name, version, digest([version, folders]))
+        return self.packages[name]
+
     def _of_package_with_imports(self, name: str, files: Sequence[Path]) -> str:
         own = self._of_package(name).digest
         if name not in _FRAMEWORKS and (others := self._with_imports(files, name)):
@@ -124,7 +138,7 @@ class Sources:
         if package in ("__main__", *_TELEMETRY) or not (spec := spec_of(package)):
             return [], ""
         if spec.submodule_search_locations:
-            described = self._of_package(package)
+            described = self._of_package(package) if spec.has_location else self._of_share(module)
             if described.digest not in found:
                 found.append(described.digest)
             if package in _FRAMEWORKS or has_distribution(package):

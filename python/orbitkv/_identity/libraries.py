@@ -8,10 +8,12 @@ import importlib.metadata
 import importlib.util
 import json
 import os
+import re
 import sys
 from collections.abc import Collection, Iterator
 from importlib.machinery import ModuleSpec
 from pathlib import Path
+from typing import NamedTuple
 from urllib.parse import unquote, urlsplit
 
 ENGINES = ("sglang", "vllm")
@@ -121,6 +123,51 @@ def version_of(package: str) -> str:
         with contextlib.suppress(importlib.metadata.PackageNotFoundError):
             return importlib.metadata.version(package)
     return " ".join(str(versions[name]) for name in sorted(versions, key=str))
+
+
+class Share(NamedTuple):
+    """The part of a namespace package that one of its modules can rely on."""
+
+    providers: str  # the names of the distributions that have installed it
+    version: str
+    others: frozenset[str]  # the entries of its folder that belong to unrelated distributions
+
+
+def share_of(module: str) -> Share:
+    """Unrelated distributions can fill one namespace package, as they do `google`.
+
+    Related are the ones that have installed this module, and those of them that they require.
+    """
+    package, _, below = module.partition(".")
+    providers: dict[str, importlib.metadata.Distribution] = {}
+    for distribution, names in _provided_names(tuple(sys.path)):
+        if package in names:
+            providers.setdefault(_normalized(distribution.name), distribution)
+    entries = {name: _entries_of(package, each) for name, each in providers.items()}
+    # An editable install lists no files, so it may have any module.
+    related = [n for n, own in entries.items() if not own or _stem(below) in map(_stem, own)]
+    for name in related:
+        required = {_normalized(each) for each in providers[name].requires or ()}
+        related += sorted(required.intersection(providers).difference(related))
+    kept = {entry for name in related for entry in entries[name]}
+    version = " ".join(providers[name].version for name in sorted(related))
+    return Share(" ".join(sorted(related)), version, frozenset().union(*entries.values()) - kept)
+
+
+def _normalized(requirement: str) -> str:
+    """The name of its distribution."""
+    name = re.split(r"[^\w.-]", requirement, maxsplit=1)[0]
+    return re.sub(r"[-_.]+", "-", name).lower()
+
+
+def _stem(entry: str) -> str:
+    return entry.partition(".")[0]
+
+
+def _entries_of(package: str, distribution: importlib.metadata.Distribution) -> set[str]:
+    """What it has installed directly in that package's folder."""
+    record = distribution.read_text("RECORD") or ""
+    return set(re.findall(rf"^{re.escape(package)}/([^/,\n]+)", record, re.MULTILINE))
 
 
 @functools.lru_cache(maxsize=1)

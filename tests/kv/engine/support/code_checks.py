@@ -123,6 +123,32 @@ def check_helpers():
     assert installed(traced, "own") == installed(traced | {"sentry_sdk/__init__.py": ""}, "own")
 
 
+def check_a_namespace_package_of_several_distributions():
+    """As `google`, to which OpenTelemetry's exporter adds a part."""
+
+    def part(name, source="", version="1.0", requires=""):
+        info = f"{name}-{version}.dist-info"
+        return {
+            f"{info}/METADATA": f"Name: {name}\nVersion: {version}\n{requires}",
+            f"{info}/RECORD": f"corp/{name}/__init__.py,,\n",
+            f"corp/{name}/__init__.py": source,
+        }
+
+    def using(*parts, elsewhere=None):
+        files = {"own.py": "from corp import wire\n" + LAYER.format("corp.wire")}
+        with on_path(elsewhere or {}):
+            return installed(functools.reduce(dict.__or__, parts, files), "own")
+
+    alone = using(part("wire"))
+    assert using(part("wire"), part("traces")) == alone
+    assert using(part("wire"), elsewhere=part("traces")) == alone
+    assert using(part("wire", "FACTOR = 2"), part("traces")) != alone
+    assert using(part("wire", version="1.1"), part("traces")) != alone
+    assert using(part("wire"), {"corp/of_no_distribution.py": ""}) != alone
+    dependent = part("wire", requires="Requires-Dist: Kernels_2 (>=1.0)\n")
+    assert using(dependent, part("kernels_2")) != using(dependent, part("kernels_2", "FACTOR = 2"))
+
+
 def check_a_librarys_name_exempts_no_hook_and_no_layer():
     def hooked(name, factor, others):
         with on_path({f"{name}.py": f"def hook(_, __, out): return out * {factor}", **others}):
@@ -454,6 +480,7 @@ def check_ranks():
 
 check_sources()
 check_helpers()
+check_a_namespace_package_of_several_distributions()
 check_a_librarys_name_exempts_no_hook_and_no_layer()
 check_engines()
 check_reading_ahead()
