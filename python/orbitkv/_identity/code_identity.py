@@ -58,10 +58,16 @@ class Code(NamedTuple):
     packages: frozenset[Package] = frozenset()  # what those digests cover, for the label
 
 
-def describe_code(models: Sequence[Any], is_built_in: bool, has_encoder: bool = False) -> Code:
+def describe_code(
+    models: Sequence[Any],
+    is_built_in: bool,
+    has_encoder: bool = False,
+    may_lack_encoder: bool = False,
+) -> Code:
     """`is_built_in` is false if the engine runs the model through transformers.
 
     `has_encoder` counts an encoder's activation functions even if another process runs them.
+    `may_lack_encoder` also counts the layers that the model would have built in that process.
     """
     modules = modules_of(models)
     delegates = [vars(each).get(name) for each in modules.values() for name in _DELEGATES]
@@ -70,6 +76,8 @@ def describe_code(models: Sequence[Any], is_built_in: bool, has_encoder: bool = 
         sources = Sources(LIBRARIES)
         own = describe_classes(classes, sources) | describe_additions(modules, sources)
         used = {base.__module__ for each in classes for base in each.__mro__}
+        if may_lack_encoder and not _library_folders(used - {_ACTIVATIONS}):
+            used |= {each.__module__ for each in _buildable_layers(map(type, models))}
         used |= sources.imported_libraries
         if own or not is_built_in:
             used.add("transformers")
@@ -133,7 +141,35 @@ def describe_additions(modules: Mapping[str, Any], sources: Sources) -> frozense
     return frozenset(found)
 
 
+def _buildable_layers(classes: Iterable[type]) -> set[type]:
+    """Those that the engine's own code of these models names, directly or through other layers."""
+    pending: list[Any] = list(classes)
+    seen = set(pending)
+    for each in pending:
+        named: list[Any] = []
+        if isinstance(each, type):
+            named += each.__bases__
+        if each.__module__.partition(".")[0] in ENGINES and ".models." in each.__module__:
+            if isinstance(each, type):
+                named += [f for f in vars(each).values() if isinstance(f, FunctionType)]
+            else:
+                found = (each.__globals__.get(name) for name in _names_in(each.__code__))
+                named += [f for f in found if isinstance(f, FunctionType) or _is_layer(f)]
+        pending += set(named) - seen
+        seen.update(named)
+    return set(filter(_is_layer, seen))
+
+
+def _is_layer(value: object) -> bool:
+    return isinstance(value, type) and issubclass(value, torch.nn.Module)
+
+
 def _describe_libraries(used_modules: Iterable[str]) -> list[Package]:
+    folders = _library_folders(used_modules)
+    return [Package(name, version_of(name), of_folder(each, ["models"])) for name, each in folders]
+
+
+def _library_folders(used_modules: Iterable[str]) -> set[tuple[str, Path]]:
     """Of their thousands of models' files, only those that this model uses."""
     folders = set()
     for package, *below in (name.split(".") for name in used_modules):
@@ -145,7 +181,7 @@ def _describe_libraries(used_modules: Iterable[str]) -> list[Package]:
             if len(below) > 1 and below[0] == "models":
                 model = root / "models" / below[1]  # In timm, a model is a single file.
                 folders.add((package, model if model.is_dir() else model.parent))
-    return [Package(name, version_of(name), of_folder(each, ["models"])) for name, each in folders]
+    return folders
 
 
 def _describe_activations() -> list[Package]:

@@ -75,16 +75,17 @@ def engine_identity(
     }
     if changed := _changed_settings(files, known={}):
         identity["settings"] = changed
-    return identity | _code(options.label, loaded_after_ns)
+    return identity | _code(config, options.label, loaded_after_ns)
 
 
-def _code(label: Label, loaded_after_ns: int | None) -> dict[str, str]:
+def _code(config: Any, label: Label, loaded_after_ns: int | None) -> dict[str, str]:
     models = WEIGHTS.scheduler.target_models() if WEIGHTS.scheduler else []
     is_built_in = not any(type(each).__module__.endswith(".transformers") for each in models)
     # Decode servers and later pipeline stages build no encoder, but their pages depend on it.
     has_encoder = runtime_context.process_model_config().is_multimodal
-    of_model = identity_of_ranks([describe_code(models, is_built_in, has_encoder)], 1, label)
-    return of_model | identity_of_packages(label, loaded_after_ns)
+    is_later = config.pp_rank > 0 or runtime_context.get_disagg().disaggregation_mode == "decode"
+    code = describe_code(models, is_built_in, has_encoder, has_encoder and is_later)
+    return identity_of_ranks([code], 1, label) | identity_of_packages(label, loaded_after_ns)
 
 
 def settings_with_pools(identity: dict[str, Any], loaded_after_ns: int | None) -> dict[str, str]:
@@ -125,10 +126,10 @@ def is_of_deepseek_v4(pool: Any) -> bool:
 
 
 def loaded_files(identity: dict[str, Any]) -> list[object]:
-    """The entries that name files. A rank's pages depend on those of all ranks."""
+    """The entries that name files, and that all ranks must agree on."""
     settings = identity.get("settings", {})
     named = {name: value for name, value in settings.items() if name in ARGUMENTS.paths}
-    code = [identity.get(name) for name in ("code", "libraries", "packages")]
+    code = [identity.get(name) for name in ("code", "packages")]
     return [identity["weights"], identity["quantization"], named, *code]
 
 

@@ -189,7 +189,9 @@ class PageCache:
         identity = engine_identity(self._config, first_pool, self._options, WEIGHTS.loaded_after_ns)
         self.page_tokens = first_pool.page_size
         adapters = ADAPTERS.attach()
-        WEIGHTS.attach([*loaded_files(identity), *adapters], self._options)
+        WEIGHTS.attach(
+            [*loaded_files(identity), *adapters], identity.get("libraries"), self._options
+        )
         if first_pool.page_size < _MIN_PAGE_TOKENS:
             _logger.warning(
                 "the page size is %d, and OrbitKV stores and looks up each page on its own "

@@ -75,6 +75,9 @@ class WeightWatcher:
         # If the identity does not name all weights, every key has the ranks' first checksums.
         self._needs_origin = False
         self._origin = b""
+        # A stage may lack the encoder's layers. If so, every key has the libraries of all ranks.
+        self._libraries: object = None
+        self._all_libraries = b""
         self._own_state: bytes | Signs | None = None  # this rank's checksum, or else its signs
         # These two take effect when the weights are next complete.
         self._pending_version: str | None = None
@@ -118,10 +121,10 @@ class WeightWatcher:
             return False
         return not runtime_context.get_exec().moe.elastic_ep_backend
 
-    def attach(self, loaded_files: object, options: SGLangOptions) -> None:
-        """`loaded_files` is the part of the identity that must be equal on all ranks."""
+    def attach(self, loaded_files: object, libraries: object, options: SGLangOptions) -> None:
+        """Both are parts of the identity. `loaded_files` must be equal on all ranks."""
         is_first = self._loaded_files is None
-        self._loaded_files, self._options = loaded_files, options
+        self._loaded_files, self._libraries, self._options = loaded_files, libraries, options
         if is_first:
             self.after_request()  # A running engine may have changed its weights already.
         if (
@@ -148,7 +151,7 @@ class WeightWatcher:
 
     def add(self, store: Store) -> None:
         self._stores.add(store)
-        store.use_suffix(self._origin + self._weights.suffix)
+        store.use_suffix(self._suffix())
 
     def note_load(self) -> None:
         """Call it before reading off_reason, so that a load during an update counts as older KV."""
@@ -197,6 +200,8 @@ class WeightWatcher:
             self.distrust("the ranks may have loaded different files")
         if any(needs_origin for *_, needs_origin in ranks):
             self._note_origin([each for rank, each in zip(ranks, loaded, strict=True) if rank[2]])
+        if len(set(libraries := from_all_ranks(self._libraries))) > 1:
+            self._all_libraries = bytes.fromhex(digest(libraries))[:_ORIGIN_BYTES]
         self.controls_all_ranks = len(from_control_group(None)) == len(ranks)
         # The checksums travel in the control group, and do not cover LoRA adapters.
         self._can_compare = self.controls_all_ranks and not runtime_context.get_lora().enable_lora
@@ -274,6 +279,9 @@ class WeightWatcher:
 
     # Helpers.
 
+    def _suffix(self) -> bytes:
+        return self._origin + self._all_libraries + self._weights.suffix
+
     def _has_unreported_write(self, scheduler: SchedulerView) -> bool:
         """Each rank looks on its own, because they need not flush in the same step."""
         if self._own_state is None or self._weights.is_updating or not self._weights.is_verified:
@@ -348,7 +356,7 @@ class WeightWatcher:
         reason = self._why_off()
         if reason is None:
             for store in self._stores:
-                store.use_suffix(self._origin + self._weights.suffix)
+                store.use_suffix(self._suffix())
             self.has_private_keys = not self._weights.is_named
         self.off_reason = reason
         set_unshared()

@@ -130,6 +130,33 @@ def test_a_tower_from_a_second_folder_counts_by_its_weights(sglang_launcher, kv,
     assert hits == [0, 0, HIT]
 
 
+FIRST_STAGE_LAYER = """
+from sglang.srt.model_executor.model_runner import ModelRunner
+from sglang.srt.runtime_context import get_parallel
+from transformers.models.{0}.modeling_{0} import {1} as Layer
+load_model = ModelRunner.load_model
+def load_with_layer(runner):
+    load_model(runner)
+    if get_parallel().pp_rank == 0:
+        runner.model.vision_tower = Layer(8).requires_grad_(False)
+ModelRunner.load_model = load_with_layer
+"""
+
+
+def test_all_stages_count_a_layer_of_transformers_that_only_the_first_has(sglang_launcher, kv):
+    manager, prompt, hits, saved = kv.manager(), new_prompt(), [], []
+    pixtral, llama = ("pixtral", "PixtralRMSNorm"), ("llama", "LlamaRMSNorm")
+    for layer in pixtral, llama, pixtral:
+        env = {"CHANGE_OF_SGLANG": FIRST_STAGE_LAYER.format(*layer)}
+        server = Server(sglang_launcher, kv, host_cache(manager) | {"pp_size": 2}, env)
+        hits.append(server.run(prompt)["cached"])
+        server.flush()
+        server.stop()
+        saved.append(manager.metric(SAVED))
+    assert hits == [0, 0, HIT]
+    assert saved[1] == 2 * saved[0]  # The second stage's pages depend on that layer too.
+
+
 def test_unchanged_weights_stay_shared(pair):
     prompt = new_prompt()
     compute(pair.b, prompt)

@@ -16,8 +16,12 @@ from released.sglang._identity import engine_identity as released
 from sglang.srt import runtime_context
 from sglang.srt.environ import EnvField, envs
 from sglang.srt.mem_cache.device_pool_info import MambaStateBufferInfo
+from sglang.srt.models.pixtral import PixtralHFVisionModel as Pixtral
+from sglang.srt.models.qwen2_5_vl import Qwen2_5_VLForConditionalGeneration as QwenVL
 from sglang.srt.server_args import ServerArgs
+from transformers import PixtralVisionConfig
 from transformers.activations import ACT2FN
+from transformers.models.pixtral.modeling_pixtral import PixtralVisionRotaryEmbedding
 
 from orbitkv._identity import code_identity
 from orbitkv._identity.label import Label
@@ -94,19 +98,33 @@ with mock.patch.object(sys, "path", [*sys.path, str(plugins)]):
 assert len(set(distinct)) == len(distinct), distinct
 
 
-def code_of_image_model(*layers):
-    scheduler = mock.Mock(target_models=lambda: [torch.nn.Sequential(*layers)])
+def code_of(model, pp_rank=0):
+    scheduler = mock.Mock(target_models=lambda: [model])
     with (
         mock.patch.object(_identity.WEIGHTS, "scheduler", scheduler),
         mock.patch.object(runtime_context.process_model_config(), "is_multimodal", True),
     ):
-        return _identity._code(Label(), None)
+        return _identity._code(mock.Mock(pp_rank=pp_rank), Label(), None)
+
+
+def with_layers(kind, *layers):
+    """That model of SGLang, without running its constructor."""
+    model = kind.__new__(kind)
+    torch.nn.Module.__init__(model)
+    model.tower = torch.nn.Sequential(*layers)
+    return model
 
 
 # A decode server, or a later pipeline stage, has no vision tower.
-assert code_of_image_model(ACT2FN["silu"]) == code_of_image_model() == {}
+qwen, qwen_decode = with_layers(QwenVL, ACT2FN["silu"]), with_layers(QwenVL)
+assert code_of(qwen) == code_of(qwen_decode, pp_rank=1) == {}
 with mock.patch.object(code_identity, "PUBLISHED_ACTIVATIONS", "of another release"):
-    assert code_of_image_model(ACT2FN["silu"]) == code_of_image_model() != {}
+    assert code_of(qwen) == code_of(qwen_decode, pp_rank=1) != {}
+with_tower = code_of(with_layers(Pixtral, PixtralVisionRotaryEmbedding(PixtralVisionConfig())))
+assert code_of(with_layers(Pixtral), pp_rank=1) == with_tower != {}
+attach(disaggregation_mode="decode")
+assert code_of(with_layers(Pixtral)) == with_tower
+assert code_of(qwen_decode) == {}
 
 
 def with_file(setting, name, contents):
