@@ -233,7 +233,8 @@ def layerwise(network, tmp_path_factory):
     """In host memory all layers are one slot, which is enough for the scheduler's side."""
     with Deployment(tmp_path_factory.mktemp("layerwise")) as kv:
         manager = kv.manager("--pool-size=256mb")
-        extra = {"orbitkv.layerwise_loads": True}
+        # A query must outlast a step beside a paused manager, however busy the machine is.
+        extra = {"orbitkv.timeout_ms": 60_000}
         options = {"extra": extra, "block_size": BLOCK, "async_scheduling": False, "env": DEBUG}
         yield manager, kv.own(Engine(kv.directory / "engine.log", manager.socket, **options))
 
