@@ -151,7 +151,7 @@ def test_only_the_write_that_needs_an_fsync_waits_for_it(shimmed_node, tmp_path)
 
 
 @pytest.mark.parametrize("count", [1000, 5000], ids=["by-records", "by-cut-off"])
-def test_a_flush_goes_on_after_its_deadline(shimmed_node, tmp_path, count):
+def test_a_flush_goes_on_after_its_deadline_and_spares_later_writes(shimmed_node, tmp_path, count):
     stall = tmp_path / "stall"
     n = shimmed_node([f'-DSTALL_WHILE="{stall}"'])
     assert pipeline(n, "PUT", [f"k{i}" for i in range(count)], "v") == count
@@ -160,9 +160,14 @@ def test_a_flush_goes_on_after_its_deadline(shimmed_node, tmp_path, count):
         with socket.create_connection((n.host, n.http_port), timeout=60) as s:
             s.sendall(b"DELETE /v1/objects?all=true HTTP/1.0\r\nGrpc-Timeout: 500m\r\n\r\n")
             assert s.recv(4096).startswith(b"HTTP/1.1 504 ")
+        later = [f"k998-{i}" for i in range(200)]  # k999 is the last key of the walk
+        assert pipeline(n, "PUT", later, "v") == len(later)
     finally:
         stall.unlink()
-    wait_for(lambda: n.metrics()["ocache_keys_total"] == 0, 60, "the end of the flush")
+    wait_for(lambda: n.metrics()["ocache_keys_total"] <= len(later), 60, "the end of the flush")
+    assert n.stop() == 0
+    with n.start().client() as c:
+        assert c.list_all() == sorted(later)
 
 
 def test_a_stop_waits_for_its_sync_beyond_the_drain_timeout(shimmed_node, tmp_path):

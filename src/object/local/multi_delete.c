@@ -5,7 +5,11 @@
  *
  * A flush deletes all keys, or those of a database. Once it has begun, it goes on without its
  * caller. If it covers all the many keys of a standalone node, it clears the store first. The walk
- * then finds only what was written meanwhile. */
+ * then finds only what was written meanwhile.
+ *
+ * A write during the walk may be made from an old value, as by a change of its TTL, so it must be
+ * gone before the caller is answered. Without a caller it stays: that client may be refilling the
+ * cache, and cannot know when the flush ends. */
 #include <stdlib.h>
 
 #include "core/replica/purge.h"
@@ -25,6 +29,8 @@ struct oc_svc_sweep {
     bool task_runs;
     bool dry_run;
     bool flush;
+    _Atomic bool abandoned;    /* a flush whose caller has gone */
+    uint64_t began_seq;        /* of a flush: the newest sequence number at its call */
     bool more;                 /* keys follow the last batch */
     struct oc_svc_charge held; /* oc_svc_hold_key */
     struct oc_span prefix, after;
@@ -32,6 +38,7 @@ struct oc_svc_sweep {
     bool at_spared;         /* the last batch has ended before them */
     struct oc_share share;  /* only these keys are counted */
     struct oc_block *block; /* the keys of a batch */
+    struct oc_span last;    /* of those; empty: it has none */
     enum { SWEEP_TO_CLEAR, SWEEP_CLEARING, SWEEP_WALKING } stage;
     struct oc_clearing *clearing;
     struct oc_write writes[BATCH_KEYS];
@@ -55,11 +62,13 @@ static int collect(void *arg, struct oc_span key, const struct oc_object *obj) {
         op->more = true;
         return 1;
     }
-    memcpy(b->data + b->len, key.p, key.len);
-    op->counted[op->count] = oc_share_has(&op->share, key, obj->seq);
-    op->writes[op->count++] =
-        (struct oc_write){.is_delete = true, .key = oc_span(b->data + b->len, key.len)};
+    op->last = oc_span(memcpy(b->data + b->len, key.p, key.len), key.len);
     b->len += key.len;
+    if (obj->seq > op->began_seq && atomic_load(&op->abandoned)) {
+        return 0;
+    }
+    op->counted[op->count] = oc_share_has(&op->share, key, obj->seq);
+    op->writes[op->count++] = (struct oc_write){.is_delete = true, .key = op->last};
     return 0;
 }
 
@@ -110,14 +119,15 @@ static int sweep(struct oc_svc_sweep *op) {
     bool follows = false;
 
     op->count = 0;
+    op->last = OC_SPAN_EMPTY;
     op->more = op->at_spared = false;
     op->block->len = 0;
     int r = oc_objects_list(op->w->svc->cfg.objects, op->prefix, op->after, BATCH_KEYS, collect, op,
                             &follows);
-    if (r >= 0 && op->count == 0 && op->at_spared) {
+    if (r >= 0 && op->last.len == 0 && op->at_spared) {
         op->after = past(op, op->spared);
     }
-    if (r < 0 || op->count == 0) {
+    if (r < 0 || op->last.len == 0) {
         return r < 0 ? r : 0;
     }
     op->more = op->more || follows;
@@ -125,14 +135,12 @@ static int sweep(struct oc_svc_sweep *op) {
         for (unsigned i = 0; i < op->count; i++) {
             op->deleted += counts(op, i);
         }
-    } else {
+    } else if (op->count > 0) {
         r = delete_batch(op);
     }
     if (r == 0) { /* else the same keys once more; those that are gone are not listed again */
-        struct oc_span last = op->writes[op->count - 1].key;
-
-        memcpy(op->after_room, last.p, last.len);
-        op->after = oc_span(op->after_room, last.len);
+        memcpy(op->after_room, op->last.p, op->last.len);
+        op->after = oc_span(op->after_room, op->last.len);
     }
     return r;
 }
@@ -356,6 +364,7 @@ static void cancel(void *state) {
 
     if (goes_on_alone(op)) {
         op->caller = NULL;
+        atomic_store(&op->abandoned, true);
     } else {
         release(op); /* no further batch is begun */
     }
@@ -380,6 +389,9 @@ void oc_local_delete_prefix(struct oc_op *caller, const struct oc_op_prefix *wha
     op->share = what->share;
     op->stage = SWEEP_WALKING;
     op->flush = !op->dry_run && (what->flush || prefix.len == 0);
+    if (op->flush) {
+        op->began_seq = oc_objects_newest_version(w->svc->cfg.objects);
+    }
     if (op->flush && oc_purge_is_inverse(prefix)) {
         op->spared = oc_purge_spared(op->prefix);
         op->prefix = OC_SPAN_EMPTY;
