@@ -256,18 +256,18 @@ def test_a_neighbour_that_takes_every_inode_costs_only_what_new_values_replace(n
 def test_uploads_of_unknown_length_evict_an_eighth_of_the_cache_at_most(new_node, size):
     n = new_node("-memory", "0", "-max-disk-usage", "64MiB")
 
-    def upload(mib, headers):
+    def upload(mib, headers, chunk_mib=1):
         with contextlib.closing(http.client.HTTPConnection(n.host, n.http_port, timeout=60)) as conn:
             with contextlib.suppress(ConnectionError):
-                conn.request("PUT", "/v1/objects/dump", (bytes(MIB) for _ in range(mib)), headers)
+                conn.request("PUT", "/v1/objects/dump", (bytes(chunk_mib * MIB) for _ in range(mib // chunk_mib)), headers)
             response = conn.getresponse()
             return response.status, response.read()
 
     with n.client() as c:
         for i in range(80_000_000 // size):
             c.put(f"small/{i}", bytes(size))
-        for _ in range(4):  # a retry does not get what the last attempt has evicted
-            status, body = upload(30, {})
+        for chunk_mib in (1, 1, 1, 1, 20):  # a retry does not get what the last attempt has evicted
+            status, body = upload(40, {}, chunk_mib)
             assert status == 429 and b"Content-Length" in body
         # Once the eviction for the puts has caught up, the cache holds 58 MiB.
         assert len(c.list_all()) * size >= (58 - 10) * MIB, "an eighth, and two segments"

@@ -94,8 +94,16 @@ void oc_svc_http_put(struct oc_svc_http *h) {
     }
 }
 
+static bool can_never_be_stored(const struct oc_svc_config *cfg, uint64_t len) {
+    return (cfg->max_value_bytes != 0 && len > cfg->max_value_bytes) ||
+           !oc_objects_could_fit(cfg->objects, len);
+}
+
+/* The put learns a chunk's length only so that it fails at once. It would take any other for the
+ * value's length, and evict that much for an upload that may then be refused. */
 void oc_svc_http_put_announced(struct oc_svc_http *h, uint64_t len) {
-    if (h->kind == OC_SVC_HTTP_PUT_RAW && len > LARGE_CHUNK_BYTES) {
+    if (h->kind == OC_SVC_HTTP_PUT_RAW && len > LARGE_CHUNK_BYTES &&
+        can_never_be_stored(&h->svc->cfg, len)) {
         h->blocked = !oc_op_write(&h->op, OC_SPAN_LIT(""), oc_min(len, INT64_MAX));
     } else if (h->kind == OC_SVC_HTTP_PUT_JSON && len > JSON_BODY_MAX) {
         h->error_status = 413;
