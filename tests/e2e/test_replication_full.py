@@ -97,6 +97,18 @@ def test_a_drain_exchanges_only_unread_values_for_read_ones(cluster):
     assert len(hits(a, own)) >= len(own) - len(brought) - SLACK
 
 
+def test_a_drain_exchanges_values_for_those_that_were_read_more_often(cluster):
+    nodes = a, b = cluster(2, 1, *ARGS)
+    fill(nodes)
+    for node in nodes:
+        wait_for(lambda n=node: has_next_segment(n), 120, "the next segment")
+        wait_for_eviction(node)
+    hits(a, stored(a, b))
+    hot = hits(a, sorted(stored(b))[::10])
+    drain(b, [a])
+    assert hits(a, hot) == hot
+
+
 @pytest.mark.long
 def test_a_drain_displaces_no_read_values(cluster):
     nodes = a, b = cluster(2, 1, *ARGS)

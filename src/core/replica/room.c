@@ -2,8 +2,8 @@
  * it, whereas to take it may evict a value of this node.
  *
  * A copy is taken if it fits without eviction. Beyond that, an owner takes copies in exchange for
- * its invalid entries, and copies that were read in exchange for its unread values. A stand-in
- * exchanges nothing, because it drops the copies when their owner returns. */
+ * its invalid entries, and for its values with a lower read count, which eviction takes first. A
+ * stand-in exchanges nothing, because it drops the copies when their owner returns. */
 #include "base/hash.h"
 #include "core/replica/members.h"
 
@@ -31,8 +31,10 @@ static void count_entry(void *arg, struct oc_span key, const struct oc_copy *cop
 
     if (copy->seq <= oc_layout_since(r->layout, oc_fnv1a32(key))) {
         r->room.invalid_bytes += bytes;
-    } else if (copy->reads == 0 && copy->seq <= r->room.before_seq) {
-        r->room.unread_bytes += bytes;
+    } else if (copy->seq <= r->room.before_seq) {
+        for (unsigned reads = copy->reads + 1u; reads <= OC_READS_MAX; reads++) {
+            r->room.colder_bytes[reads] += bytes;
+        }
     }
 }
 
@@ -58,17 +60,9 @@ void oc_room_tick(struct oc_replica *r) {
         oc_room_reset(r);
     } else if (!r->env.scan_next(room->scan, COUNT_ENTRIES, count_entry, r)) {
         r->env.scan_free(OC_TAKE(room->scan));
-        room->unread_bytes -= oc_min(room->unread_bytes, r->env.space(r->env.ctx).favored_bytes);
+        room->spent_bytes = r->env.space(r->env.ctx).favored_bytes;
         room->counted = true;
     }
-}
-
-static bool spend(uint64_t *budget, uint64_t bytes) {
-    if (*budget < bytes) {
-        return false;
-    }
-    *budget -= bytes;
-    return true;
 }
 
 static bool is_stand_in(const struct oc_layout *l, struct oc_span key) {
@@ -109,11 +103,17 @@ static enum oc_answer exchange(struct oc_replica *r, const struct oc_replica_ite
         }
         return OC_ANSWER_LATER;
     }
-    if (spend(&r->room.invalid_bytes, bytes) ||
-        (item->reads > 0 && spend(&r->room.unread_bytes, bytes))) {
+    if (r->room.invalid_bytes >= bytes) {
+        r->room.invalid_bytes -= bytes;
         return OC_ANSWER_WANT;
     }
-    return OC_ANSWER_DONE;
+    uint64_t colder_bytes = r->room.colder_bytes[oc_min(item->reads, OC_READS_MAX)];
+
+    if (oc_excess(colder_bytes, r->room.spent_bytes) < bytes) {
+        return OC_ANSWER_DONE;
+    }
+    r->room.spent_bytes += bytes;
+    return OC_ANSWER_WANT;
 }
 
 /* The store reports only a part of its garbage as free, and the count misses what is removed. */

@@ -11,6 +11,7 @@
 
 #define OC_PENDING_BUCKETS 16384u
 #define OC_CLAIMS          4096u
+#define OC_READS_MAX       3u /* of oc_copy.reads */
 #define OC_PURGE_KEEP_NS   (60 * OC_NS_PER_S)
 #define OC_DIGEST_BUCKETS  4096u
 #define OC_WRITE_TIME      (UINT64_C(10000000) << 8) /* the longest, in the unit of stamps */
@@ -91,10 +92,13 @@ struct oc_replica {
 
     struct oc_room { /* for the copies of one layout */
         uint64_t generation;
-        uint64_t before_seq;                  /* the newest entry before the first of them */
-        uint64_t promised_bytes;              /* asked for, and not received yet */
-        uint64_t invalid_bytes, unread_bytes; /* of our entries, which they may still displace */
-        void *scan;                           /* which counts those */
+        uint64_t before_seq;     /* the newest entry before the first of them */
+        uint64_t promised_bytes; /* asked for, and not received yet */
+        uint64_t invalid_bytes;  /* of our entries, which they may still displace */
+        /* By a copy's read count: our values with a lower one. */
+        uint64_t colder_bytes[OC_READS_MAX + 1];
+        uint64_t spent_bytes; /* of those: displaced already, or spared by eviction */
+        void *scan;           /* which counts our entries */
         bool counted, logged;
     } room;
     struct oc_refill {                       /* while this node is filling, through all layouts */
