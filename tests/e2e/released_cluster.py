@@ -20,6 +20,7 @@ RECORDED = {
     "e8d8fe0": ((1, 3), (3,)),
     "d0ba52f7": (FACTORS, (1, 3)),
     "abdd5f60": (FACTORS, (1, 3)),
+    "d9f7bfe3": (FACTORS, (1, 3)),
 }
 WITHOUT_REPLICATION = "1ee113f"
 BEFORE = values("old")

@@ -13,7 +13,7 @@ import redis
 from harness import Node, drop_stubs, wait_for
 
 FOLDER = pathlib.Path(__file__).parent / "released"
-FORMATS = {"1ee113f": 1, "82e14b4": 2, "e8d8fe0": 3, "d0ba52f7": 3, "abdd5f60": 3}
+FORMATS = {"1ee113f": 1, "82e14b4": 2, "e8d8fe0": 3, "d0ba52f7": 3, "abdd5f60": 3, "d9f7bfe3": 3}
 PRECISE = "ttl/milliseconds"  # makes a directory one of format 3
 ARGS = ("-segment-size", "1MiB", "-max-disk-usage", "256MiB", "-sync", "always")
 LONG_TTL_S = 2_000_000_000

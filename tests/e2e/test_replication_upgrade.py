@@ -42,7 +42,7 @@ def test_recorded_directories(tmp_path, commit, name, factor):
     for node in nodes if name.endswith("killed") else ():
         booted(node, tmp_path, boot_id(data / "n0"))  # Another id means a power loss.
     try:
-        check_start(nodes, factor, has_table=commit == "abdd5f60")
+        check_start(nodes, factor, has_table=commit in ("abdd5f60", "d9f7bfe3"))
     finally:
         close_all(nodes)
 
