@@ -285,6 +285,31 @@ static void test_8_4_a_wrong_counter_costs_nothing(void **state) {
     rig_done(&r);
 }
 
+/* Every other value of a full store expires, and reclaim runs before a tick has swept them. */
+static void test_expired_values_are_swept_before_an_eviction(void **state) {
+    struct rig r;
+
+    (void)state;
+    init(&r);
+    r.cfg.max_disk_bytes = 64 * MIB; /* with fewer segments, values that fit may be evicted */
+    rig_open(&r);
+    uint32_t expiry = oc_objects_time_s(r.s) + 40;
+
+    for (size_t i = 0; oc_reclaim_disk_shortage(r.s) < MIB; i++) {
+        put_all(&r, i, i + 1, i % 2 == 0 ? expiry : 0);
+        if (i == 1000) {
+            settle(&r);
+        }
+    }
+    rig_pass_ms(&r, 20000);
+    assert_true(oc_objects_reclaim_wanted(r.s));
+    for (unsigned n = 0; n < STEPS_MAX && oc_objects_reclaim(r.s); n++) {
+    }
+    assert_int_equal(rig_stats(&r).evicted, 0);
+    assert_int_not_equal(rig_stats(&r).expired, 0);
+    rig_done(&r);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_8_4_only_eligible_segments_are_moved),
@@ -292,6 +317,7 @@ int main(void) {
         cmocka_unit_test(test_8_4_a_truncated_source),
         cmocka_unit_test(test_8_4_the_open_segment_is_filled_and_stays),
         cmocka_unit_test(test_8_4_a_wrong_counter_costs_nothing),
+        cmocka_unit_test(test_expired_values_are_swept_before_an_eviction),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
