@@ -120,7 +120,7 @@ static const struct {
     uint64_t first; /* the seed that found it last */
 } plants[] = {
     {"a minority serves", OC_PLANT_REPLICA_NO_MAJORITY, SIM_NOT_OLDER, "random", 93},
-    {"reads need no lease", OC_PLANT_REPLICA_NO_LEASE, SIM_NOT_OLDER, "random", 253},
+    {"reads need no lease", OC_PLANT_REPLICA_NO_LEASE, SIM_NOT_OLDER, "random", 268},
     {"writes do not wait for a lease", OC_PLANT_REPLICA_NO_LEASE_WAIT, SIM_NOT_OLDER,
      "write_past_a_member/3", 13},
     {"a skipped member gets no hint", OC_PLANT_REPLICA_NO_HINT, SIM_NOT_OLDER, "random", 1},
@@ -130,7 +130,7 @@ static const struct {
     {"other clocks are ignored", OC_PLANT_REPLICA_OWN_CLOCK, SIM_NOT_OLDER, "random", 30},
     {"a join ends before the copies", OC_PLANT_REPLICA_EARLY_JOIN, SIM_NO_MISS, "random", 5},
     {"a waiting read outlasts its primary", OC_PLANT_REPLICA_HELD_READ, SIM_ATOMIC,
-     "race_on_two_primaries/3", 428},
+     "race_on_two_primaries/3", 495},
     {"a restored volume is trusted", OC_PLANT_REPLICA_NO_RESET, SIM_NOT_OLDER, "restore_a_volume/2",
      3},
     {"lost hints go unnoticed", OC_PLANT_REPLICA_LOST_HINTS, SIM_NOT_OLDER,

@@ -55,10 +55,10 @@ replica_pinned = [
 ]
 # Each of these fails with a planted bug in main.c. The tests above have the seeds of the other bugs.
 replica_pinned += [
-  ['a node without a lease serves no read', 'random', '253'],
+  ['a node without a lease serves no read', 'random', '268'],
   ['a write waits for the lease of a member that it skips', 'write_past_a_member/3', '13'],
   ['an uncommitted write is not read', 'random', '253'],
-  ['a waiting read does not outlast its primary', 'race_on_two_primaries/3', '428'],
+  ['a waiting read does not outlast its primary', 'race_on_two_primaries/3', '495'],
   ['a restored volume is refilled', 'restore_a_volume/2', '3'],
   ['a member that was absent too is no witness', 'return_before_the_last_writer/1', '2'],
 ]
