@@ -5,7 +5,7 @@
 
 #include "core/kv/demand/ceiling.h"
 #include "kv/cluster/calls.h"
-#include "kv/manager/identities.h"
+#include "kv/manager/engines/identities.h"
 
 #define OC_KV_MISSING_NAMED 16u
 

@@ -7,7 +7,7 @@
 #include "kv/manager/cache/evictions.h"
 #include "kv/manager/cache/upkeep.h"
 #include "kv/manager/census.h"
-#include "kv/manager/drop.h"
+#include "kv/manager/drop/drop.h"
 #include "kv/manager/http/prefix.h"
 #include "kv/manager/notifier.h"
 #include "kv/manager/security.h"

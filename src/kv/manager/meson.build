@@ -6,8 +6,9 @@ foreach kind, input : {'html': files('ui/page.html'), 'js': ui_common_js + files
     command: embed + ['oc_kv_ui_' + kind])
 endforeach
 kv_manager_lib = static_library('oc_kv_manager',
-  files('ceiling_wire.c', 'census.c', 'drop.c', 'drop_erasure.c', 'drop_file.c', 'drop_models.c', 'drop_peers.c', 'engines.c', 'feed.c', 'footprint.c', 'fresh.c', 'handoff.c', 'identities.c', 'leases.c', 'manager.c', 'notifier.c', 'probe.c', 'requests.c',
-    'retention_wire.c', 'security.c', 'session.c', 'stage.c', 'standby.c', 'tenants.c'),
+  files('ceiling_wire.c', 'census.c', 'footprint.c', 'handoff.c', 'manager.c', 'notifier.c', 'probe.c', 'retention_wire.c', 'security.c', 'stage.c', 'standby.c'),
+  files('drop/drop.c', 'drop/erasure.c', 'drop/file.c', 'drop/models.c', 'drop/peers.c'),
+  files('engines/engines.c', 'engines/feed.c', 'engines/fresh.c', 'engines/identities.c', 'engines/leases.c', 'engines/requests.c', 'engines/session.c', 'engines/tenants.c'),
   files('cache/cache.c', 'cache/copies.c', 'cache/evictions.c', 'cache/hints.c', 'cache/metrics.c', 'cache/restore.c', 'cache/upkeep.c'),
   files('http/access.c', 'http/ceiling.c', 'http/hint_routes.c', 'http/http.c', 'http/namespaces.c', 'http/peer_reads.c', 'http/placement.c', 'http/prefix.c', 'http/status.c'), kv_ui_sources,
   include_directories: inc, implicit_include_directories: false, dependencies: kv_manager_deps)

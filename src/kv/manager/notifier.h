@@ -5,7 +5,7 @@
 
 #include "kv/cluster/calls.h"
 #include "kv/manager/cache/hints.h"
-#include "kv/manager/tenants.h"
+#include "kv/manager/engines/tenants.h"
 
 #define OC_KV_NOTIFY_CALLS 64u
 

@@ -4,7 +4,7 @@
 #include <stdlib.h>
 
 #include "base/rng.h"
-#include "kv/manager/session.h"
+#include "kv/manager/engines/session.h"
 #include "kv/transfer/remote.h"
 #include "proto/orbitkv_transfer.pb-c.h"
 

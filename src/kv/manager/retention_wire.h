@@ -3,7 +3,7 @@
 #define OC_KV_MANAGER_RETENTION_WIRE_H
 
 #include "core/kv/lease/notices.h"
-#include "kv/manager/tenants.h"
+#include "kv/manager/engines/tenants.h"
 #include "proto/orbitkv_retention.pb-c.h"
 
 #define OC_KV_BATCH_NOTICES 96u /* with the longest names, they fit 128 KiB */

@@ -6,7 +6,7 @@
 #include "base/minmax.h"
 #include "core/kv/ssd/clean.h"
 #include "kv/manager/manager.h"
-#include "kv/manager/session.h"
+#include "kv/manager/engines/session.h"
 
 #define POLL_MS  10u
 #define READY_NS (10 * OC_NS_PER_S)

@@ -2,7 +2,7 @@
  * hit rate and 100 %. */
 #include "base/check.h"
 #include "kv/manager/ceiling_wire.h"
-#include "kv/manager/identities.h"
+#include "kv/manager/engines/identities.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -6,7 +6,7 @@
 #include "base/log.h"
 #include "input.h"
 #include "kv/channel/removals.h"
-#include "kv/manager/session.h"
+#include "kv/manager/engines/session.h"
 #include "orbitkv.h"
 #include "proto/orbitkv_channel.pb-c.h"
 

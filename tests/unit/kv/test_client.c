@@ -11,7 +11,7 @@
 
 #include "kv/client/client.h"
 #include "kv/manager/manager.h"
-#include "kv/manager/session.h"
+#include "kv/manager/engines/session.h"
 #include "orbitkv.h"
 
 #define BLOCK_BYTES ((size_t)100000)

@@ -13,7 +13,7 @@
 #include "kv/manager/http/placement.h"
 #include "kv/manager/http/prefix.h"
 #include "kv/manager/probe.h"
-#include "kv/manager/session.h"
+#include "kv/manager/engines/session.h"
 #include "orbitkv.h"
 #include "kv/manager/http/status.h"
 #include "server/metrics.h"

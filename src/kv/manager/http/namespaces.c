@@ -11,7 +11,7 @@
 #include <stdlib.h>
 
 #include "kv/manager/probe.h"
-#include "kv/manager/session.h"
+#include "kv/manager/engines/session.h"
 
 /* Engines can open millions of handles. Of more than this many, each gets an equal part. */
 #define HANDLES_MAX 4096u

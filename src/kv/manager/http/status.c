@@ -5,7 +5,7 @@
 
 #include "kv/manager/http/peer_reads.h"
 #include "kv/manager/http/placement.h"
-#include "kv/manager/session.h"
+#include "kv/manager/engines/session.h"
 #include "server/build_info.h"
 #include "server/ui.h"
 

@@ -1,7 +1,7 @@
 /* A manager that may have missed a drop serves only the blocks that have been saved since. This is
  * the set of the keys that are known to have no older copy here. It belongs to the control loop. */
-#ifndef OC_KV_MANAGER_FRESH_H
-#define OC_KV_MANAGER_FRESH_H
+#ifndef OC_KV_MANAGER_ENGINES_FRESH_H
+#define OC_KV_MANAGER_ENGINES_FRESH_H
 
 #include "core/kv/request/load.h"
 #include "core/kv/request/requests.h"

@@ -1,7 +1,7 @@
 /* Who may connect as an engine. Tenant 0, "default", is the manager's own user. A tenant's name is
  * part of all its namespaces, and its index is that of its share of the pool. */
-#ifndef OC_KV_MANAGER_TENANTS_H
-#define OC_KV_MANAGER_TENANTS_H
+#ifndef OC_KV_MANAGER_ENGINES_TENANTS_H
+#define OC_KV_MANAGER_ENGINES_TENANTS_H
 
 #include "base/mem.h"
 #include "core/kv/lease/retention.h"

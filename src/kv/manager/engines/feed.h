@@ -1,9 +1,9 @@
 /* Reports the blocks of a namespace that leave this manager to an engine, through that engine's
  * memory. It follows the same store events as the event port. For the control loop only. */
-#ifndef OC_KV_MANAGER_FEED_H
-#define OC_KV_MANAGER_FEED_H
+#ifndef OC_KV_MANAGER_ENGINES_FEED_H
+#define OC_KV_MANAGER_ENGINES_FEED_H
 
-#include "kv/manager/engines.h"
+#include "kv/manager/engines/engines.h"
 
 struct oc_kv_feed;
 

@@ -1,8 +1,8 @@
 /* The labels come from the store's table and from the engines' open handles. */
 #include <openssl/sha.h>
 
-#include "kv/manager/drop_private.h"
-#include "kv/manager/session.h"
+#include "kv/manager/drop/private.h"
+#include "kv/manager/engines/session.h"
 #include "orbitkv.h"
 
 struct oc_kv_digest oc_kv_name_of_model(struct oc_span model) {

@@ -1,10 +1,10 @@
 /* An identity is the engine's own text, which the manager never parses. */
-#include "kv/manager/identities.h"
+#include "kv/manager/engines/identities.h"
 
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/manager/session.h"
+#include "kv/manager/engines/session.h"
 
 #define PAGE_BYTES    (128u << 10) /* an adapter has less than 1 KiB */
 #define CLUSTER_BYTES (512u << 10)

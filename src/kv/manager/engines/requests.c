@@ -1,9 +1,9 @@
 /* Turns a session's requests into operations of the cache, after checking every id and range. */
 #include "base/minmax.h"
 #include "core/kv/request/resume.h"
-#include "kv/manager/drop.h"
+#include "kv/manager/drop/drop.h"
 #include "kv/manager/handoff.h"
-#include "kv/manager/session.h"
+#include "kv/manager/engines/session.h"
 #include "kv/transfer/fetch.h"
 
 /* The most memory that a request holds while it waits, besides twice its own size. */

@@ -1,10 +1,10 @@
 /* One engine connection: its channel, namespaces, registered memory and leases. Closing it, for
  * whatever reason, releases all of them. */
-#ifndef OC_KV_MANAGER_SESSION_H
-#define OC_KV_MANAGER_SESSION_H
+#ifndef OC_KV_MANAGER_ENGINES_SESSION_H
+#define OC_KV_MANAGER_ENGINES_SESSION_H
 
-#include "kv/manager/engines.h"
-#include "kv/manager/feed.h"
+#include "kv/manager/engines/engines.h"
+#include "kv/manager/engines/feed.h"
 
 /* A namespace or a region under the id that the engine gave it, or why it could not be opened. */
 struct oc_kv_handle {

@@ -1,5 +1,5 @@
 /* A session's life and its control messages. */
-#include "kv/manager/session.h"
+#include "kv/manager/engines/session.h"
 
 #include <openssl/evp.h>
 #include <stdio.h>
@@ -10,7 +10,7 @@
 #include "base/compat.h"
 #include "base/log.h"
 #include "base/minmax.h"
-#include "kv/manager/drop.h"
+#include "kv/manager/drop/drop.h"
 #include "core/codec/pb.h"
 #include "core/kv/block/labels.h"
 #include "orbitkv.h"

@@ -1,11 +1,11 @@
 /* The identities of connected engines, from which `orbitkv status` and /ui tell why two engines of
  * one model share no blocks. On the control loop. */
-#ifndef OC_KV_MANAGER_IDENTITIES_H
-#define OC_KV_MANAGER_IDENTITIES_H
+#ifndef OC_KV_MANAGER_ENGINES_IDENTITIES_H
+#define OC_KV_MANAGER_ENGINES_IDENTITIES_H
 
 #include <jansson.h>
 
-#include "kv/manager/engines.h"
+#include "kv/manager/engines/engines.h"
 
 /* {"identities": [row, ...], "truncated": bool}. NULL without memory. */
 json_t *oc_kv_identities_page(const struct oc_kv_engines *e);

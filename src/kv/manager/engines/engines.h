@@ -9,8 +9,8 @@
 #include "kv/channel/socket.h"
 #include "kv/events/events.h"
 #include "kv/manager/cache/cache.h"
-#include "kv/manager/fresh.h"
-#include "kv/manager/tenants.h"
+#include "kv/manager/engines/fresh.h"
+#include "kv/manager/engines/tenants.h"
 
 /* A manager that may have missed a drop serves no block from before that time. */
 enum oc_kv_engines_access {

@@ -4,7 +4,7 @@
 #include "base/log.h"
 #include "base/minmax.h"
 #include "core/kv/member/record.h"
-#include "kv/manager/drop_private.h"
+#include "kv/manager/drop/private.h"
 #include "kv/manager/manager.h"
 #include "kv/manager/probe.h"
 

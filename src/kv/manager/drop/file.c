@@ -1,5 +1,5 @@
 /* The file has the format of an SSD directory's state, and is replaced by a rename. */
-#include "kv/manager/drop_file.h"
+#include "kv/manager/drop/file.h"
 
 #include <errno.h>
 #include <fcntl.h>

@@ -1,5 +1,5 @@
 /* Users and groups are looked up once, at the start. The kernel reports who connected. */
-#include "kv/manager/tenants.h"
+#include "kv/manager/engines/tenants.h"
 
 #include <grp.h>
 #include <inttypes.h>

@@ -2,7 +2,7 @@
  * left over wait in a queue that belongs to no session. */
 #include <stdlib.h>
 
-#include "kv/manager/session.h"
+#include "kv/manager/engines/session.h"
 
 #define QUERY_LEASE_NS (600 * OC_NS_PER_S)
 /* A save's hold is charged to no budget, so it lasts only while the save goes on. */

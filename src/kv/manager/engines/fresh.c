@@ -1,6 +1,6 @@
 /* Older blocks keep their place, because the drops will usually show that they are valid. An engine
  * that is refused one recomputes it, and its save then makes that key fresh. */
-#include "kv/manager/fresh.h"
+#include "kv/manager/engines/fresh.h"
 
 #include <stdlib.h>
 

@@ -3,7 +3,7 @@
 #include <stdlib.h>
 
 #include "base/minmax.h"
-#include "kv/manager/drop_private.h"
+#include "kv/manager/drop/private.h"
 #include "kv/manager/probe.h"
 
 #define INQUIRIES_MAX 8u

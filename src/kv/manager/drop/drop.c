@@ -1,14 +1,14 @@
 /* One timer drives the writes to etcd, the exchanges and the waiting drops. It runs only while one
  * of them is due. */
-#include "kv/manager/drop.h"
+#include "kv/manager/drop/drop.h"
 
 #include <inttypes.h>
 #include <stdlib.h>
 
 #include "base/log.h"
 #include "base/minmax.h"
-#include "kv/manager/drop_private.h"
-#include "kv/manager/session.h"
+#include "kv/manager/drop/private.h"
+#include "kv/manager/engines/session.h"
 
 #define DROPS_MAX   256u
 #define DEADLINE_NS (10 * OC_NS_PER_S) /* of a drop */

@@ -7,7 +7,7 @@
 #include <unistd.h>
 
 #include "base/log.h"
-#include "kv/manager/session.h"
+#include "kv/manager/engines/session.h"
 #include "orbitkv.h"
 
 #define BACKLOG     1024

@@ -9,8 +9,8 @@
 #include "core/kv/drops/marks.h"
 #include "core/kv/drops/record.h"
 #include "kv/cluster/calls.h"
-#include "kv/manager/drop_file.h"
-#include "kv/manager/engines.h"
+#include "kv/manager/drop/file.h"
+#include "kv/manager/engines/engines.h"
 
 struct oc_kv_drop;
 struct oc_kv_inquiry;

@@ -1,5 +1,5 @@
 /* Each feed is a listener of the store, so a manager without feeds does no work for them. */
-#include "kv/manager/feed.h"
+#include "kv/manager/engines/feed.h"
 
 #include <stdlib.h>
 

@@ -3,7 +3,7 @@
 #define OC_KV_MANAGER_DROP_PRIVATE_H
 
 #include "core/kv/block/labels.h"
-#include "kv/manager/drop.h"
+#include "kv/manager/drop/drop.h"
 #include "proto/orbitkv_drop.pb-c.h"
 
 #define EXCHANGE_PATH    "/orbitkv.v1.Drops/ExchangeEpochs"
@@ -38,7 +38,7 @@ const char *oc_kv_dropper_unrecorded(const struct oc_kv_dropper *d, uint64_t ver
 void oc_kv_dropper_wake_in(struct oc_kv_dropper *d, uint64_t timeout_ms);
 void oc_kv_dropper_learn(struct oc_kv_dropper *d, const struct oc_kv_epochs *theirs);
 
-/* ---- drop_peers.c ---- */
+/* ---- peers.c ---- */
 /* Without memory it is empty, which the other side refuses. */
 ProtobufCBinaryData oc_kv_drop_peers_encode(const struct oc_kv_dropper *d, struct oc_buf *ret);
 int oc_kv_drop_peers_merge(struct oc_kv_dropper *d, const Orbitkv__V1__Epochs *message);
@@ -52,14 +52,14 @@ enum oc_kv_drop_readers oc_kv_drop_peers_readers(const struct oc_kv_dropper *d);
 void oc_kv_drop_peers_prune(struct oc_kv_dropper *d);
 void oc_kv_drop_peers_done(struct oc_kv_dropper *d);
 
-/* ---- drop_erasure.c ---- */
+/* ---- erasure.c ---- */
 #define OC_KV_UNNAMED_MAX 256u /* in a reply */
 /* This manager's answer to a request that asks for the erasure. `ret` points into `names`. */
 void oc_kv_erasure_report(struct oc_kv_dropper *d, const Orbitkv__V1__Epochs *request,
                           struct oc_kv_digest names[OC_KV_UNNAMED_MAX], Orbitkv__V1__Epochs *ret);
 void oc_kv_inquiries_stop(struct oc_kv_dropper *d);
 
-/* ---- drop_models.c ---- */
+/* ---- models.c ---- */
 /* Raises the epoch of each labelled namespace to its model's. True if one has risen; the caller
  * then applies the epochs. */
 bool oc_kv_models_follow_drops(struct oc_kv_dropper *d);
