@@ -1,6 +1,7 @@
 /* The table of epochs: a sorted array, since it changes rarely. */
 #include "core/kv/block/epochs.h"
 
+#include <assert.h>
 #include <stdlib.h>
 
 #include "base/hash.h"
@@ -29,20 +30,26 @@ static bool make_room(struct oc_kv_epochs *t) {
     return true;
 }
 
-/* The first item that is not before `name`. */
-static size_t position(const struct oc_kv_epochs *t, const struct oc_kv_digest *name) {
-    size_t low = 0, high = t->count;
+size_t oc_kv_digest_position(const void *items, size_t count, size_t item_bytes,
+                             const struct oc_kv_digest *name) {
+    size_t low = 0, high = count;
 
     while (low < high) {
         size_t middle = (low + high) / 2;
 
-        if (memcmp(&t->items[middle].name, name, sizeof *name) < 0) {
+        if (memcmp((const uint8_t *)items + middle * item_bytes, name, sizeof *name) < 0) {
             low = middle + 1;
         } else {
             high = middle;
         }
     }
     return low;
+}
+
+static_assert(offsetof(struct oc_kv_epoch, name) == 0, "epochs are found by their first bytes");
+
+static size_t position(const struct oc_kv_epochs *t, const struct oc_kv_digest *name) {
+    return oc_kv_digest_position(t->items, t->count, sizeof *t->items, name);
 }
 
 static bool is_at(const struct oc_kv_epochs *t, size_t at, const struct oc_kv_digest *name) {

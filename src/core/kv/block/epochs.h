@@ -62,6 +62,11 @@ bool oc_kv_epochs_have_room(const struct oc_kv_epochs *t, const struct oc_kv_dig
 /* The digest of a name's blocks. In epoch 0 it is the name itself. */
 struct oc_kv_digest oc_kv_epoch_digest(const struct oc_kv_digest *name, uint64_t epoch);
 
+/* In an array whose items begin with a name and are sorted by it: the index of the first item that
+ * is not before `name`. */
+size_t oc_kv_digest_position(const void *items, size_t count, size_t item_bytes,
+                             const struct oc_kv_digest *name);
+
 /* A name as operators see it: 64 hexadecimal digits. */
 struct oc_kv_digest_text {
     char text[2 * sizeof(struct oc_kv_digest) + 1];

@@ -1,6 +1,7 @@
 /* The table of labels: a sorted array, since it changes rarely. */
 #include "core/kv/block/labels.h"
 
+#include <assert.h>
 #include <stdlib.h>
 
 #include "base/minmax.h"
@@ -10,20 +11,10 @@ const struct oc_kv_labels *oc_kv_store_labels(const struct oc_kv_store *s) {
     return &s->labels;
 }
 
-/* The first item that is not before `name`. */
+static_assert(offsetof(struct oc_kv_label, name) == 0, "labels are found by their first bytes");
+
 static size_t position(const struct oc_kv_labels *t, const struct oc_kv_digest *name) {
-    size_t low = 0, high = t->count;
-
-    while (low < high) {
-        size_t middle = (low + high) / 2;
-
-        if (memcmp(&t->items[middle].name, name, sizeof *name) < 0) {
-            low = middle + 1;
-        } else {
-            high = middle;
-        }
-    }
-    return low;
+    return oc_kv_digest_position(t->items, t->count, sizeof *t->items, name);
 }
 
 const struct oc_kv_label *oc_kv_store_find_label(const struct oc_kv_store *s,
