@@ -48,6 +48,7 @@ static void on_pass_ended(void *arg) {
 static void become_ready(struct oc_kv_standby *s, uint64_t now_ns) {
     s->state = OC_KV_STANDBY_READY;
     s->deadline_ns = now_ns + READY_NS;
+    s->hold_end_ns = now_ns + HOLD_NS;
     s->count++;
 }
 
@@ -77,8 +78,8 @@ static bool is_flushed(const struct oc_kv_cache *c) {
            (oc_kv_shared_pending(&c->shared) == 0 || oc_kv_shared_problem(&c->shared) != NULL);
 }
 
-/* An engine that is still connected must learn of every drop, so the manager then stays. The
- * workers of one that has ended may take seconds to exit. */
+/* The workers of an engine that has ended may take seconds to exit. A drop that is under way keeps
+ * the manager in etcd. */
 static void check_flush(struct oc_kv_standby *s, uint64_t now_ns) {
     struct oc_kv_manager *m = s->manager;
     struct oc_kv_members *members = m->transfer.members;
@@ -93,17 +94,20 @@ static void check_flush(struct oc_kv_standby *s, uint64_t now_ns) {
     if (now_ns < s->drain_end_ns && oc_kv_members_awaits_successors(members)) {
         return;
     }
-    if (!has_engines(&m->engines) && m->dropper.drop_count == 0) {
-        oc_log(OC_LOG_INFO, "leaving etcd until an engine connects, or for 10 s");
-        s->state = OC_KV_STANDBY_LEAVING;
-        s->deadline_ns = now_ns + LEAVE_NS;
-        s->has_left = true;
-        oc_kv_dropper_leave(&m->dropper);
-        oc_kv_engines_set_access(&m->engines, OC_KV_ENGINES_WAIT);
-        oc_kv_members_leave(members);
-    } else if (now_ns >= s->deadline_ns) {
-        become_ready(s, now_ns);
+    if (now_ns < s->deadline_ns && (has_engines(&m->engines) || m->dropper.drop_count > 0)) {
+        return;
     }
+    if (m->dropper.drop_count > 0) {
+        become_ready(s, now_ns);
+        return;
+    }
+    oc_log(OC_LOG_INFO, "leaving etcd until an engine connects, or for 10 s");
+    s->state = OC_KV_STANDBY_LEAVING;
+    s->deadline_ns = now_ns + LEAVE_NS;
+    s->has_left = true;
+    oc_kv_dropper_leave(&m->dropper);
+    oc_kv_engines_set_access(&m->engines, OC_KV_ENGINES_WAIT);
+    oc_kv_members_leave(members);
 }
 
 void oc_kv_standby_begin(struct oc_kv_standby *s) {
@@ -172,6 +176,12 @@ static void check_return(struct oc_kv_standby *s, uint64_t now_ns) {
     }
 }
 
+/* A client that is still connected gets no answer meanwhile, and learns of no drop. A container
+ * that ends with `orbitkv run` has ended by then. */
+static bool has_held_clients_long(const struct oc_kv_standby *s, uint64_t now_ns) {
+    return s->has_left && now_ns >= s->hold_end_ns && has_engines(&s->manager->engines);
+}
+
 static void on_timer(struct oc_timer *timer) {
     struct oc_kv_standby *s = OC_CONTAINER(timer, struct oc_kv_standby, timer);
     struct oc_kv_manager *m = s->manager;
@@ -191,7 +201,7 @@ static void on_timer(struct oc_timer *timer) {
         }
         break;
     case OC_KV_STANDBY_READY:
-        if (now_ns >= s->deadline_ns) {
+        if (now_ns >= s->deadline_ns || has_held_clients_long(s, now_ns)) {
             oc_kv_standby_end(s);
         }
         break;

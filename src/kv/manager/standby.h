@@ -1,6 +1,7 @@
 /* What a manager does when its container may be about to end: it copies its blocks to its peers and
  * lower tiers and leaves etcd, as in a stop, but keeps its pool. It joins again when an engine
- * connects, or after 10 s. It belongs to the control loop. */
+ * connects, after 1 s if one is still connected, and otherwise after 10 s. It belongs to the
+ * control loop. */
 #ifndef OC_KV_MANAGER_STANDBY_H
 #define OC_KV_MANAGER_STANDBY_H
 
@@ -19,7 +20,7 @@ struct oc_kv_standby {
     } state;
     struct oc_timer timer;
     uint64_t drain_end_ns, deadline_ns; /* the second is of the present state */
-    uint64_t hold_end_ns;               /* of the engines' requests, after it has returned */
+    uint64_t hold_end_ns;               /* of the engines' requests */
     uint64_t count;                     /* how often it has become ready */
     bool has_left;                      /* etcd, and has not begun to return */
     bool was_drained;                   /* by an operator, which outlasts the standby */

@@ -100,19 +100,30 @@ def test_without_etcd_it_serves_what_has_been_saved_since(kv, disk, tier):
 
 
 @pytest.mark.long
-def test_it_returns_by_itself_and_stays_for_a_connected_engine(kv):
+def test_it_returns_by_itself_and_serves_a_client_that_stays_connected(kv):
     a, b = pair(kv)
     stand_by(a)
     wait_members(a, b)
     blocks = blocks_of(a)
     assert blocks.save([b"key"], b"data") == 1
     stand_by(a, disconnect=False)
-    assert (a.metric("orbitkv_membership_epoch"), b.metric(MEMBERS)) == (2, 2)
+    a.wait_metric("orbitkv_membership_epoch", 3)  # It has left again, and returned.
+    wait_members(a, b)
     assert restored(blocks, [b"key"]) == b"data"
     stand_by(a)
     a.kill()
     assert b.post("/cache/drop?namespace=all")[0] == 200
     assert restored(blocks_of(b), [b"key"]) == b""
+
+
+@pytest.mark.long
+def test_a_client_that_stays_connected_gets_no_block_that_was_dropped_after_the_goodbye(kv):
+    a, b = pair(kv)
+    blocks = blocks_of(a)
+    assert blocks.save([b"key"], b"data") == 1
+    stand_by(a, disconnect=False)
+    assert b.post("/cache/drop?namespace=all")[0] == 200
+    assert blocks.lookup([b"key"]) == 0
 
 
 @pytest.mark.long
