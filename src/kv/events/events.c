@@ -80,16 +80,14 @@ static bool is_of(const struct oc_kv_topic *t, const struct oc_kv_digest *name) 
     return t != t->events->own && memcmp(&t->name, name, sizeof *name) == 0;
 }
 
-/* A block that returns from a peer is older than its event. */
-static uint32_t last_use_s(const struct oc_kv_namespace *ns, struct oc_span hash) {
-    if (oc_kv_store_max_age_s(ns->store) == 0) {
-        return 0;
+static uint32_t last_use_s(void *store, uint64_t code) {
+    const struct oc_kv_block *b = oc_kv_store_find_code(store, code);
+
+    if (b != NULL) {
+        return oc_kv_block_used_s(b);
     }
-    const struct oc_kv_block *b = oc_kv_store_find_code(ns->store, oc_kv_code(ns, hash));
-    if (b == NULL || oc_kv_block_used_s(b) == 0) {
-        return oc_kv_store_time_s(ns->store);
-    }
-    return oc_kv_block_used_s(b);
+    const struct oc_kv_entry *entry = oc_kv_entry_find_code(store, code);
+    return entry != NULL ? oc_kv_entry_used_s(entry) : 0;
 }
 
 static void on_change(void *events, const struct oc_kv_store_event *change) {
@@ -101,8 +99,11 @@ static void on_change(void *events, const struct oc_kv_store_event *change) {
     struct oc_kv_event_origin origin = {.name = ns->name, .epoch = ns->epoch};
     unsigned kind = REMOVED;
 
+    if (present && oc_kv_store_max_age_s(e->store) > 0) {
+        origin.code = oc_kv_code(ns, hash);
+        origin.used_s = last_use_s(e->store, origin.code); /* one from a peer may be old */
+    }
     if (present) {
-        origin.used_s = last_use_s(ns, hash);
         what = oc_kv_descriptions_find(&e->descriptions[ns->share], &ns->name, hash);
         kind = what != NULL ? WITH_TOKENS : WITHOUT_TOKENS;
     }
@@ -135,10 +136,16 @@ static void filter_replay(struct oc_timer *timer) {
     if (max_age_s > 0) {
         expired_s = (uint32_t)oc_excess(oc_kv_store_time_s(e->store), max_age_s);
     }
+    if (e->publisher.is_filtering) {
+        (void)OC_COUNT(oc_timer_start(timer, FLUSH_MS, 0) == 0);
+        return;
+    }
     flush_all(&e->flush);
+    size_t reviewed = oc_kv_publisher_review(&e->publisher, expired_s, last_use_s, e->store);
     oc_kv_publisher_filter(&e->publisher, has_drops ? oc_kv_store_epochs(e->store) : NULL,
                            expired_s, oc_kv_store_epochs_version(e->store));
-    (void)OC_COUNT(oc_timer_start(timer, has_drops ? FLUSH_MS : EXPIRY_MS, 0) == 0);
+    bool has_more = has_drops || reviewed == OC_KV_DUE_BATCHES;
+    (void)OC_COUNT(oc_timer_start(timer, has_more ? FLUSH_MS : EXPIRY_MS, 0) == 0);
 }
 
 static void on_drop(void *events, const struct oc_kv_store_event *change) {
@@ -179,6 +186,7 @@ static struct oc_kv_topic *topic_ref(struct oc_kv_events *e, const char *text,
     t->share = share;
     t->batch.medium = e->cfg.medium;
     t->batch.arrays = e->cfg.arrays;
+    t->batch.keeps_codes = oc_kv_store_max_age_s(e->store) > 0;
     memcpy(t->text, text, strlen(text) + 1);
     oc_list_push_back(&e->topics, &t->link);
     e->topic_count[share]++;

@@ -36,14 +36,15 @@ struct batch {
     uint64_t sequence;
     struct oc_kv_event_payload payload;
     struct oc_span topic;
-    size_t size;                     /* of the payload and its marks, as allocated */
-    struct oc_kv_event_mark marks[]; /* then the payload and the topic */
+    size_t size;                     /* of the payload, its marks and its codes, as allocated */
+    struct oc_kv_event_mark marks[]; /* then the codes, the payload and the topic */
 };
 
 struct filter_letter {
     struct oc_letter letter;
     struct oc_kv_event_publisher *publisher;
-    struct oc_kv_event_filter filter;
+    struct oc_kv_epochs epochs;
+    uint32_t expired_s;
     uint64_t version;
 };
 
@@ -244,20 +245,24 @@ static void on_batch(struct oc_letter *letter) {
 static struct batch *batch_new(struct oc_kv_event_publisher *p, uint64_t sequence,
                                struct oc_span topic, const struct oc_kv_event_payload *payload) {
     size_t mark_bytes = payload->mark_count * sizeof *payload->marks;
-    struct batch *b = malloc(sizeof *b + mark_bytes + payload->len + topic.len);
+    size_t code_bytes = payload->code_count * sizeof *payload->codes;
+    struct batch *b = malloc(sizeof *b + mark_bytes + code_bytes + payload->len + topic.len);
 
     if (b == NULL) {
         return NULL;
     }
-    uint8_t *bytes = (uint8_t *)b->marks + mark_bytes;
-    *b = (struct batch){.letter = {.fn = on_batch},
-                        .publisher = p,
-                        .refs = 1,
-                        .sequence = sequence,
-                        .payload = {bytes, payload->len, b->marks, payload->mark_count},
-                        .topic = oc_span(bytes + payload->len, topic.len),
-                        .size = mark_bytes + payload->len};
+    uint64_t *codes = (uint64_t *)(b->marks + payload->mark_count);
+    uint8_t *bytes = (uint8_t *)codes + code_bytes;
+    *b = (struct batch){
+        .letter = {.fn = on_batch},
+        .publisher = p,
+        .refs = 1,
+        .sequence = sequence,
+        .payload = {bytes, payload->len, b->marks, payload->mark_count, codes, payload->code_count},
+        .topic = oc_span(bytes + payload->len, topic.len),
+        .size = mark_bytes + code_bytes + payload->len};
     memcpy(b->marks, payload->marks, mark_bytes);
+    memcpy(codes, payload->codes, code_bytes);
     memcpy(bytes, payload->bytes, payload->len);
     memcpy(bytes + payload->len, topic.p, topic.len);
     p->held_bytes += b->size;
@@ -280,12 +285,12 @@ bool oc_kv_publisher_send(struct oc_kv_event_publisher *p, const char *topic,
 }
 
 /* ZeroMQ may still be sending the batch, so a copy takes its place. Without memory it is lost. */
-static void filter_batch(struct batch *b, const struct oc_kv_event_filter *filter) {
+static void filter_batch(struct batch *b, const struct oc_kv_epochs *epochs) {
     struct oc_kv_event_publisher *p = b->publisher;
     struct batch *copy = batch_new(p, b->sequence, b->topic, &b->payload);
 
     if (copy != NULL) {
-        oc_kv_event_filter_apply(filter, &copy->payload);
+        oc_kv_event_payload_filter(&copy->payload, epochs);
         oc_list_push_back(&b->link, &copy->link); /* just before it */
     } else {
         p->kept_count--;
@@ -302,29 +307,50 @@ static void on_filter(struct oc_letter *letter) {
     oc_list_each_safe (it, tmp, &p->kept) {
         struct batch *b = OC_CONTAINER(it, struct batch, link);
 
-        if (oc_kv_event_filter_matches(&l->filter, &b->payload)) {
-            filter_batch(b, &l->filter);
+        if (oc_kv_event_payload_is_outdated(&b->payload, &l->epochs)) {
+            filter_batch(b, &l->epochs);
+        } else if (p->due_count < OC_KV_DUE_BATCHES &&
+                   oc_kv_event_payload_is_due(&b->payload, l->expired_s)) {
+            atomic_fetch_add(&b->refs, 1);
+            p->due[p->due_count++] = &b->payload;
         }
     }
     p->filtered_version = l->version;
     p->is_filtering = false;
-    oc_kv_epochs_done(&l->filter.epochs);
+    oc_kv_epochs_done(&l->epochs);
     free(l);
+}
+
+static void release_due(struct oc_kv_event_publisher *p) {
+    while (p->due_count > 0) {
+        batch_unref(NULL, OC_CONTAINER(p->due[--p->due_count], struct batch, payload));
+    }
+}
+
+size_t oc_kv_publisher_review(struct oc_kv_event_publisher *p, uint32_t expired_s,
+                              oc_kv_event_use_fn used_s, void *arg) {
+    OC_CHECK(!p->is_filtering);
+    size_t count = p->due_count;
+
+    for (size_t i = 0; i < count; i++) {
+        oc_kv_event_payload_review(p->due[i], expired_s, used_s, arg);
+    }
+    release_due(p);
+    return count;
 }
 
 void oc_kv_publisher_filter(struct oc_kv_event_publisher *p, const struct oc_kv_epochs *epochs,
                             uint32_t expired_s, uint64_t version) {
-    struct filter_letter *l = p->is_filtering ? NULL : malloc(sizeof *l);
+    struct filter_letter *l = malloc(sizeof *l);
 
+    OC_CHECK(!p->is_filtering && p->due_count == 0);
     if (l == NULL) {
         return;
     }
-    *l = (struct filter_letter){.letter = {.fn = on_filter},
-                                .publisher = p,
-                                .filter = {.expired_s = expired_s},
-                                .version = version};
+    *l = (struct filter_letter){
+        .letter = {.fn = on_filter}, .publisher = p, .expired_s = expired_s, .version = version};
     if (epochs != NULL) {
-        (void)oc_kv_epochs_merge(&l->filter.epochs, epochs); /* without memory it covers more */
+        (void)oc_kv_epochs_merge(&l->epochs, epochs); /* without memory it covers more */
     }
     p->is_filtering = true;
     oc_loop_post(oc_workers_loop(p->thread, 0), &l->letter);
@@ -483,6 +509,7 @@ void oc_kv_publisher_recheck(struct oc_kv_event_publisher *p) {
 
 void oc_kv_publisher_stop(struct oc_kv_event_publisher *p) {
     oc_workers_free(OC_TAKE(p->thread));
+    release_due(p);
     while (p->kept_count > 0) {
         forget_oldest(p);
     }

@@ -19,6 +19,8 @@ struct oc_kv_publisher_config {
     unsigned max_connections; /* of each port */
 };
 
+#define OC_KV_DUE_BATCHES 16u /* that one review covers */
+
 enum { OC_KV_SOCKET_LOGIN, OC_KV_SOCKET_LIVE, OC_KV_SOCKET_REPLAY, OC_KV_SOCKETS };
 
 struct oc_kv_event_publisher {
@@ -31,6 +33,10 @@ struct oc_kv_event_publisher {
     _Atomic bool is_filtering;         /* a filter is on its way, or is being applied */
     _Atomic uint64_t filtered_version; /* that came with the last one */
     uint16_t ports[OC_KV_SOCKETS];
+    /* Referenced batches that the last filter has found due for a review. They and the marks and
+     * codes of all batches are the thread's while `is_filtering`, and otherwise the caller's. */
+    struct oc_kv_event_payload *due[OC_KV_DUE_BATCHES];
+    size_t due_count;
 
     /* The thread's. */
     struct oc_zmq zmq;
@@ -49,9 +55,13 @@ int oc_kv_publisher_start(struct oc_kv_event_publisher *p, const struct oc_kv_pu
 /* One thread. Copies both. False if the batch is lost, which leaves a gap in the sequence. */
 bool oc_kv_publisher_send(struct oc_kv_event_publisher *p, const char *topic,
                           const struct oc_kv_event_payload *payload);
-/* The same thread. Has the batches so far leave out the blocks of dropped epochs, unless `epochs`
- * is NULL, and those last used before `expired_s`. It does nothing while `is_filtering`, or without
- * memory, so repeat it until `filtered_version` is `version`. */
+/* The same thread calls these two in turn, and neither while `is_filtering`. The first reviews the
+ * batches that are due, and returns their number. */
+size_t oc_kv_publisher_review(struct oc_kv_event_publisher *p, uint32_t expired_s,
+                              oc_kv_event_use_fn used_s, void *arg);
+/* Has the batches so far leave out the blocks that reviews have found gone, and those of dropped
+ * epochs unless `epochs` is NULL. It also finds the next batches that are due. It does nothing
+ * without memory, so repeat it until `filtered_version` is `version`. */
 void oc_kv_publisher_filter(struct oc_kv_event_publisher *p, const struct oc_kv_epochs *epochs,
                             uint32_t expired_s, uint64_t version);
 /* Closes the connections of removed tokens. On the thread that started it, if any did. */

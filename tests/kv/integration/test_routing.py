@@ -14,6 +14,7 @@ from kvevents import ON, Subscriber, chains, open_socket, port_of, replay, short
 from kvharness import hashes, request, wait_for
 from kvpeers import KIB, PATIENT, digest, empty_pool, join, new_chain, restored
 from kvssd import ssd
+from test_deletion import WallClock
 from zmq.utils.monitor import recv_monitor_message
 
 import orbitkv
@@ -141,6 +142,26 @@ def test_a_replay_has_no_tokens_of_a_dropped_model(kv):
     assert [message[1] for message in router.messages] == [message[1] for message in live]
     assert chains(router.events("orbitkv")) == {short(keys[1]): (None, [3, 4])}
     assert router.blocks("orbitkv", "BlockRemoved") == [short(keys[0])]
+
+
+def test_a_replay_has_the_blocks_in_use_but_not_those_that_have_expired(kv):
+    clock, keys = WallClock(kv), hashes(3)
+    manager = kv.manager(*ON, "--max-age=10h", env=clock.env)
+    blocks = manager.connect().namespace("model", 256)
+    describe_all(blocks, keys, [1, 2, 3, 4, 5, 6], 2)
+    assert blocks.save(keys, bytes(3 * 256)) == 3
+    clock.set_hour(6)
+    assert blocks.restore(keys[:2], bytearray(2 * 256)) == 2
+    clock.set_hour(11)
+    router, dealer = Subscriber(kv), open_socket(kv, zmq.DEALER)
+    dealer.connect(f"tcp://127.0.0.1:{port_of(manager, 'replay')}")
+
+    def replayed():
+        router.messages = replay(dealer, 0)
+        return chains(router.events("orbitkv"))
+
+    wait_for(lambda: short(keys[2]) not in replayed(), "the expired block to leave the replay")
+    assert replayed() == {short(keys[0]): (None, [1, 2]), short(keys[1]): (short(keys[0]), [3, 4])}
 
 
 def test_both_event_ports_refuse_wrong_removed_and_missing_tokens(kv):

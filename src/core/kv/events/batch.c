@@ -5,7 +5,9 @@
 #include "base/minmax.h"
 #include "core/codec/msgpack.h"
 
-#define HEADER_BYTES 15u /* an array of three, a float64, an array32 */
+#define HEADER_BYTES  15u /* an array of three, a float64, an array32 */
+#define ARRAY32_BYTES 5u
+#define HASH_BYTES    9u
 
 enum { FIXARRAY = 0x90, FLOAT64 = 0xcb, UINT64 = 0xcf, ARRAY32 = 0xdd };
 
@@ -24,7 +26,8 @@ static void put_name(const struct oc_kv_event_batch *b, struct oc_mp_writer *w, 
     }
 }
 
-static void put_chain(const struct oc_kv_event_batch *b, struct oc_mp_writer *w) {
+static void put_chain(const struct oc_kv_event_batch *b, struct oc_mp_writer *w,
+                      struct oc_kv_event_mark *mark) {
     uint32_t token_count = b->block_count * b->first.token_count;
 
     put_name(b, w, "parent_block_hash");
@@ -34,6 +37,7 @@ static void put_chain(const struct oc_kv_event_batch *b, struct oc_mp_writer *w)
         oc_mp_put_nil(w);
     }
     put_name(b, w, "token_ids");
+    mark->tokens_at = (uint32_t)w->need;
     put_tagged(w, ARRAY32, token_count, 4);
     for (uint32_t i = 0; i < token_count; i++) {
         oc_mp_put_uint(w, b->tokens[i]);
@@ -49,6 +53,13 @@ static void end_event(struct oc_kv_event_batch *b) {
     static const uint8_t fields[] = {8, 3, 1};
     struct oc_mp_writer w =
         oc_mp_writer(b->bytes + HEADER_BYTES + b->len, sizeof b->bytes - HEADER_BYTES - b->len - 1);
+    struct oc_kv_event_mark mark = {.name = b->origin.name,
+                                    .epoch = b->origin.epoch,
+                                    .used_s = b->origin.used_s,
+                                    .offset = (uint32_t)(HEADER_BYTES + b->len),
+                                    .block_count = b->block_count,
+                                    .kept_count = b->block_count,
+                                    .block_tokens = (uint32_t)b->first.token_count};
 
     if (b->block_count == 0) {
         return;
@@ -62,12 +73,13 @@ static void end_event(struct oc_kv_event_batch *b) {
     oc_mp_put_raw(&w, oc_span_str(types[b->kind]));
     if (b->kind != OC_KV_EVENT_CLEARED) {
         put_name(b, &w, "block_hashes");
+        mark.hashes_at = (uint32_t)w.need;
         put_tagged(&w, ARRAY32, b->block_count, 4);
         for (uint32_t i = 0; i < b->block_count; i++) {
             put_tagged(&w, UINT64, b->hashes[i], 8);
         }
         if (b->kind == OC_KV_EVENT_STORED) {
-            put_chain(b, &w);
+            put_chain(b, &w, &mark);
         }
         put_name(b, &w, "medium");
         oc_mp_put_raw(&w, oc_span_str(b->medium));
@@ -79,8 +91,8 @@ static void end_event(struct oc_kv_event_batch *b) {
     OC_CHECK(!w.overflow);
     if (b->kind == OC_KV_EVENT_STORED) {
         OC_CHECK(b->mark_count < OC_KV_EVENT_MARKS_MAX);
-        b->marks[b->mark_count++] = (struct oc_kv_event_mark){
-            b->origin, (uint32_t)(HEADER_BYTES + b->len), (uint32_t)w.need};
+        mark.len = (uint32_t)w.need;
+        b->marks[b->mark_count++] = mark;
     }
     b->len += w.need;
     b->event_count++;
@@ -132,6 +144,10 @@ bool oc_kv_event_batch_add(struct oc_kv_event_batch *b, enum oc_kv_event_kind ki
         memcpy(b->tokens + (size_t)b->block_count * what->token_count, what->tokens,
                what->token_count * sizeof *b->tokens);
     }
+    if (kind == OC_KV_EVENT_STORED && b->keeps_codes) {
+        OC_CHECK(b->code_count < OC_KV_EVENT_CODES_MAX);
+        b->codes[b->code_count++] = origin->code;
+    }
     b->hashes[b->block_count++] = hash;
     return b->len >= OC_KV_EVENTS_DUE_BYTES;
 }
@@ -151,54 +167,163 @@ struct oc_kv_event_payload oc_kv_event_batch_take(struct oc_kv_event_batch *b, u
     put_tagged(&w, ARRAY32, b->event_count, 4);
     w = oc_mp_writer(b->bytes + HEADER_BYTES + b->len, 1);
     oc_mp_put_nil(&w);
-    const struct oc_kv_event_payload payload = {b->bytes, HEADER_BYTES + b->len + 1, b->marks,
-                                                b->mark_count};
-    b->len = b->mark_count = b->event_count = 0;
+    const struct oc_kv_event_payload payload = {
+        b->bytes, HEADER_BYTES + b->len + 1, b->marks, b->mark_count, b->codes, b->code_count};
+    b->len = b->mark_count = b->code_count = b->event_count = 0;
     return payload;
 }
 
-/* ---- filters ---- */
+/* ---- reviews ---- */
 
-static bool covers(const struct oc_kv_event_filter *f, const struct oc_kv_event_origin *origin) {
-    return origin->used_s < f->expired_s ||
-           origin->epoch < oc_kv_epochs_get(&f->epochs, &origin->name);
-}
-
-bool oc_kv_event_filter_matches(const struct oc_kv_event_filter *f,
-                                const struct oc_kv_event_payload *p) {
+bool oc_kv_event_payload_is_due(const struct oc_kv_event_payload *p, uint32_t expired_s) {
     for (size_t i = 0; i < p->mark_count; i++) {
-        if (covers(f, &p->marks[i].origin)) {
+        if (p->marks[i].used_s < expired_s) {
             return true;
         }
     }
     return false;
 }
 
-void oc_kv_event_filter_apply(const struct oc_kv_event_filter *f, struct oc_kv_event_payload *p) {
-    uint8_t *count_bytes = p->bytes + HEADER_BYTES - sizeof(uint32_t);
-    size_t from = 0, to = 0, kept = 0; /* the bytes before `from` now end at `to` */
-    uint32_t event_count = 0;
+static void review_event(struct oc_kv_event_mark *mark, uint64_t *codes, uint32_t expired_s,
+                         oc_kv_event_use_fn used_s, void *arg) {
+    uint32_t oldest_s = UINT32_MAX;
 
-    for (size_t i = 0; i < sizeof event_count; i++) {
-        event_count = event_count << 8 | count_bytes[i];
-    }
-    for (size_t i = 0; i < p->mark_count; i++) {
-        struct oc_kv_event_mark mark = p->marks[i];
+    mark->kept_count = 0;
+    for (uint32_t i = 0; i < mark->block_count; i++) {
+        bool is_cut_off = mark->block_tokens > 0 && mark->kept_count < i;
+        uint32_t time_s = is_cut_off || codes[i] == 0 ? 0 : used_s(arg, codes[i]);
 
-        OC_CHECK(mark.offset >= from && mark.offset + mark.len < p->len);
-        if (covers(f, &mark.origin)) {
-            memmove(p->bytes + to, p->bytes + from, mark.offset - from);
-            to += mark.offset - from;
-            from = mark.offset + mark.len;
-            event_count--;
+        if (time_s == 0) {
+            codes[i] = 0;
         } else {
-            mark.offset -= (uint32_t)(from - to);
-            p->marks[kept++] = mark;
+            mark->kept_count++;
+            oldest_s = (uint32_t)oc_min(oldest_s, time_s);
         }
     }
-    memmove(p->bytes + to, p->bytes + from, p->len - from);
-    p->len -= from - to;
+    /* A block that is overdue may still be used before the store removes it. */
+    mark->used_s = (uint32_t)oc_max(oldest_s, expired_s);
+}
+
+void oc_kv_event_payload_review(struct oc_kv_event_payload *p, uint32_t expired_s,
+                                oc_kv_event_use_fn used_s, void *arg) {
+    size_t first_code = 0;
+
+    for (struct oc_kv_event_mark *mark = p->marks; mark < p->marks + p->mark_count; mark++) {
+        OC_CHECK(first_code + mark->block_count <= p->code_count);
+        if (mark->used_s < expired_s) {
+            review_event(mark, p->codes + first_code, expired_s, used_s, arg);
+        }
+        first_code += mark->block_count;
+    }
+}
+
+/* ---- filters ---- */
+
+static bool is_dropped(const struct oc_kv_event_mark *mark, const struct oc_kv_epochs *epochs) {
+    return mark->epoch < oc_kv_epochs_get(epochs, &mark->name);
+}
+
+bool oc_kv_event_payload_is_outdated(const struct oc_kv_event_payload *p,
+                                     const struct oc_kv_epochs *epochs) {
+    for (const struct oc_kv_event_mark *mark = p->marks; mark < p->marks + p->mark_count; mark++) {
+        if (mark->kept_count < mark->block_count || is_dropped(mark, epochs)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Removes ranges from a payload, in ascending order. The bytes from `from` on have not moved. */
+struct cutter {
+    uint8_t *bytes;
+    size_t len, from, removed;
+};
+
+static void cut(struct cutter *c, size_t offset, size_t len) {
+    OC_CHECK(offset >= c->from && offset + len <= c->len);
+    memmove(c->bytes + c->from - c->removed, c->bytes + c->from, offset - c->from);
+    c->from = offset + len;
+    c->removed += len;
+}
+
+static void set_array_count(uint8_t *array, uint32_t count) {
+    struct oc_mp_writer w = oc_mp_writer(array, ARRAY32_BYTES);
+
+    put_tagged(&w, ARRAY32, count, sizeof count);
+}
+
+static struct oc_mp_value read_value(const struct cutter *c, size_t *at) {
+    struct oc_mp_reader r = oc_mp_reader(oc_span(c->bytes + *at, c->len - *at));
+    struct oc_mp_value value;
+
+    OC_CHECK(oc_mp_next(&r, &value) == 1);
+    *at = (size_t)(r.p - c->bytes);
+    return value;
+}
+
+static size_t skip_tokens(const struct cutter *c, size_t at, uint32_t count) {
+    for (uint32_t i = 0; i < count; i++) {
+        OC_CHECK(read_value(c, &at).kind == OC_MP_UINT);
+    }
+    return at;
+}
+
+/* Removes the hashes whose codes are 0. Blocks with tokens leave only from the end. */
+static void shorten_event(struct cutter *c, struct oc_kv_event_mark *mark, const uint64_t *codes) {
+    size_t hashes = mark->offset + mark->hashes_at, tokens = mark->offset + mark->tokens_at;
+    uint32_t gone = mark->block_count - mark->kept_count;
+
+    set_array_count(c->bytes + hashes, mark->kept_count);
+    set_array_count(c->bytes + tokens, mark->kept_count * mark->block_tokens);
+    for (size_t i = 0; i < mark->block_count; i++) {
+        if (codes[i] == 0) {
+            cut(c, hashes + ARRAY32_BYTES + i * HASH_BYTES, HASH_BYTES);
+        }
+    }
+    size_t kept_end = skip_tokens(c, tokens + ARRAY32_BYTES, mark->kept_count * mark->block_tokens);
+    size_t token_bytes = skip_tokens(c, kept_end, gone * mark->block_tokens) - kept_end;
+    cut(c, kept_end, token_bytes);
+    mark->tokens_at -= gone * HASH_BYTES;
+    mark->len -= gone * HASH_BYTES + (uint32_t)token_bytes;
+    mark->block_count = mark->kept_count;
+}
+
+static void remove_zero_codes(struct oc_kv_event_payload *p) {
+    size_t kept = 0;
+
+    for (size_t i = 0; i < p->code_count; i++) {
+        if (p->codes[i] != 0) {
+            p->codes[kept++] = p->codes[i];
+        }
+    }
+    p->code_count = kept;
+}
+
+void oc_kv_event_payload_filter(struct oc_kv_event_payload *p, const struct oc_kv_epochs *epochs) {
+    struct cutter c = {.bytes = p->bytes, .len = p->len};
+    size_t events_at = HEADER_BYTES - ARRAY32_BYTES, kept = 0, first_code = 0;
+    uint32_t event_count = read_value(&c, &events_at).count;
+
+    for (size_t i = 0; i < p->mark_count; i++) {
+        struct oc_kv_event_mark mark = p->marks[i];
+        size_t removed = c.removed, code_count = p->code_count > 0 ? mark.block_count : 0;
+
+        if (mark.kept_count == 0 || is_dropped(&mark, epochs)) {
+            cut(&c, mark.offset, mark.len);
+            memset(p->codes + first_code, 0, code_count * sizeof *p->codes);
+            event_count--;
+        } else {
+            if (mark.kept_count < mark.block_count) {
+                shorten_event(&c, &mark, p->codes + first_code);
+            }
+            mark.offset -= (uint32_t)removed;
+            p->marks[kept++] = mark;
+        }
+        first_code += code_count;
+    }
+    cut(&c, p->len, 0);
+    p->len -= c.removed;
     p->mark_count = kept;
-    struct oc_mp_writer w = oc_mp_writer(count_bytes - 1, 1 + sizeof event_count);
-    put_tagged(&w, ARRAY32, event_count, sizeof event_count);
+    remove_zero_codes(p);
+    set_array_count(p->bytes + HEADER_BYTES - ARRAY32_BYTES, event_count);
 }

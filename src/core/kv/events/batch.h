@@ -13,20 +13,28 @@
 #define OC_KV_EVENTS_BYTES_MAX (104u << 10)
 /* An event of stored blocks has more than 32 bytes. */
 #define OC_KV_EVENT_MARKS_MAX (OC_KV_EVENTS_DUE_BYTES / 32 + 2)
+/* A block's hash has more than 8 bytes. */
+#define OC_KV_EVENT_CODES_MAX (OC_KV_EVENTS_DUE_BYTES / 8 + 2 * OC_KV_EVENT_BLOCKS)
 
 enum oc_kv_event_kind { OC_KV_EVENT_STORED, OC_KV_EVENT_REMOVED, OC_KV_EVENT_CLEARED };
 
-/* Whose stored blocks an event announces. */
+/* The stored block that an event announces. */
 struct oc_kv_event_origin {
     struct oc_kv_digest name;
     uint64_t epoch;
-    uint32_t used_s; /* with a maximum age: the oldest of their last uses */
+    uint64_t code;   /* with a maximum age: its oc_kv_code */
+    uint32_t used_s; /* likewise: its last use */
 };
 
-/* Where such an event lies in its payload, so that it can be left out later. */
+/* Where an event of stored blocks lies in its payload, so that they can be left out later. */
 struct oc_kv_event_mark {
-    struct oc_kv_event_origin origin;
+    struct oc_kv_digest name;
+    uint64_t epoch;
+    uint32_t used_s; /* the oldest of their last uses, as far as it is known */
     uint32_t offset, len;
+    uint32_t hashes_at, tokens_at;    /* where these arrays begin in the event */
+    uint32_t block_count, kept_count; /* the second is lower if a review has found some gone */
+    uint32_t block_tokens;
 };
 
 struct oc_kv_event_payload {
@@ -34,30 +42,28 @@ struct oc_kv_event_payload {
     size_t len;
     struct oc_kv_event_mark *marks; /* by offset */
     size_t mark_count;
+    uint64_t *codes; /* of the marks' blocks, or none; 0 for a block that is to be left out */
+    size_t code_count;
 };
 
-/* What has been dropped or has expired. */
-struct oc_kv_event_filter {
-    struct oc_kv_epochs epochs;
-    uint32_t expired_s; /* blocks that were last used before this time */
-};
-
-/* Zero it and set the first two. */
+/* Zero it and set the first three. */
 struct oc_kv_event_batch {
     const char *medium;
-    bool arrays; /* events are arrays, as in older vLLM releases, and not maps */
+    bool keeps_codes; /* for reviews */
+    bool arrays;      /* events are arrays, as in older vLLM releases, and not maps */
 
     /* The event that is still growing. */
     enum oc_kv_event_kind kind;
     uint32_t block_count;
-    struct oc_kv_description first; /* token_count 0: its tokens are unknown */
-    struct oc_kv_event_origin origin;
+    struct oc_kv_description first;   /* token_count 0: its tokens are unknown */
+    struct oc_kv_event_origin origin; /* of its first block, but with the oldest use */
     uint64_t hashes[OC_KV_EVENT_BLOCKS];
     uint32_t tokens[OC_KV_BLOCK_TOKENS_MAX];
 
     uint32_t event_count;
-    size_t mark_count;
+    size_t mark_count, code_count;
     struct oc_kv_event_mark marks[OC_KV_EVENT_MARKS_MAX];
+    uint64_t codes[OC_KV_EVENT_CODES_MAX];
     size_t len; /* of the events, which follow the room for a header */
     uint8_t bytes[OC_KV_EVENTS_BYTES_MAX];
 };
@@ -73,10 +79,19 @@ bool oc_kv_event_batch_add(struct oc_kv_event_batch *b, enum oc_kv_event_kind ki
 /* The payload, which is valid until the next call; empty if there is no event. */
 struct oc_kv_event_payload oc_kv_event_batch_take(struct oc_kv_event_batch *b, uint64_t wall_ns);
 
-/* Whether the payload announces blocks that the filter covers. */
-bool oc_kv_event_filter_matches(const struct oc_kv_event_filter *f,
-                                const struct oc_kv_event_payload *p);
-/* Removes those events in place. Removals stay, because a router may have seen the announcement. */
-void oc_kv_event_filter_apply(const struct oc_kv_event_filter *f, struct oc_kv_event_payload *p);
+/* Whether it announces blocks whose last known use was before `expired_s`. */
+bool oc_kv_event_payload_is_due(const struct oc_kv_event_payload *p, uint32_t expired_s);
+/* The last use of the block with this code, or 0 if it is gone. */
+typedef uint32_t (*oc_kv_event_use_fn)(void *arg, uint64_t code);
+/* Notes the present uses of those blocks, and which of them are gone. In a chain with tokens, that
+ * includes the blocks after one that is gone, because a router could not place them. */
+void oc_kv_event_payload_review(struct oc_kv_event_payload *p, uint32_t expired_s,
+                                oc_kv_event_use_fn used_s, void *arg);
+
+/* Whether it announces blocks that have been dropped, or that a review has found gone. */
+bool oc_kv_event_payload_is_outdated(const struct oc_kv_event_payload *p,
+                                     const struct oc_kv_epochs *epochs);
+/* Removes those in place. Removals stay, because a router may have seen the announcement. */
+void oc_kv_event_payload_filter(struct oc_kv_event_payload *p, const struct oc_kv_epochs *epochs);
 
 #endif
