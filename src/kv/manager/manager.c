@@ -386,7 +386,7 @@ static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *e
     if (c->store == NULL) {
         return no_memory(err);
     }
-    oc_kv_store_set_time(c->store, oc_clock_now(oc_clock_real()).wall_ns);
+    oc_kv_store_set_time(c->store, oc_clock_now(oc_clock_real()));
     m->engines.tenants = m->cfg.tenants;
     for (size_t i = 1; i <= m->cfg.tenants.others; i++) {
         oc_kv_store_add_share(c->store, m->cfg.tenants.items[i].quota_bytes);

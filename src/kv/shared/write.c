@@ -22,19 +22,17 @@ struct write {
     struct oc_kv_roster roster;
     uint8_t *buffer;
     uint64_t bytes;
-    int64_t expires_s;            /* with a maximum age: when its oldest block does */
+    uint64_t expires_ns;          /* with a maximum age: when its oldest block does */
     uint64_t purge_version;       /* at its start */
     struct oc_kv_block *blocks[]; /* referenced until they are copied */
 };
 
 /* On any thread. 0 is the object cache's default. */
 static int64_t ttl_of(const struct write *w) {
-    int64_t now_s = (int64_t)(oc_clock_now(oc_clock_real()).wall_ns / OC_NS_PER_S);
-
-    if (w->expires_s == 0) {
+    if (w->expires_ns == 0) {
         return 0;
     }
-    return w->expires_s > now_s ? w->expires_s - now_s : 1;
+    return (int64_t)(oc_excess(w->expires_ns, oc_mono_ns()) / OC_NS_PER_S) + 1;
 }
 
 static void note_result(struct oc_kv_shared *s, const struct oc_error *err) {
@@ -285,7 +283,10 @@ static struct write *write_new(struct oc_kv_shared *s, struct oc_kv_block **bloc
         oldest_s = oc_min(oldest_s, oc_kv_block_used_s(blocks[i]));
     }
     if (oc_kv_store_max_age_s(s->store) > 0) {
-        w->expires_s = (int64_t)(oldest_s + oc_kv_store_max_age_s(s->store));
+        uint64_t left_s =
+            oc_excess(oldest_s + oc_kv_store_max_age_s(s->store), oc_kv_store_time_s(s->store));
+
+        w->expires_ns = oc_mono_ns() + left_s * OC_NS_PER_S;
     }
     return w;
 }

@@ -222,6 +222,7 @@ static void on_step(struct oc_job *job) {
     if (a->step == OC_KV_ATTACH_OPEN) {
         p->ssd->drops.learn(p->ssd->drops.arg, &a->epochs);
         oc_kv_epochs_done(&a->epochs);
+        oc_kv_store_resume_time(p->ssd->store, p->files.last_clock);
     }
     add_labels(p);
     if (a->code != 0) {

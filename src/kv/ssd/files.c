@@ -22,6 +22,8 @@
 #define NEW_STATE  "orbitkv.state.new"
 #define MODELS     "orbitkv.models"
 #define NEW_MODELS "orbitkv.models.new"
+#define CLOCK      "orbitkv.clock"
+#define NEW_CLOCK  "orbitkv.clock.new"
 #define PREFIX     "orbitkv-"
 #define BLOCKS     ".blocks"
 #define INDEX      ".index"
@@ -132,6 +134,14 @@ static int load_state(struct oc_kv_files *f, struct oc_kv_epochs *epochs, struct
     return 0;
 }
 
+static struct oc_kv_store_clock load_clock(const struct oc_kv_files *f) {
+    OC_CLEANUP(oc_free_ptr) uint8_t *bytes = NULL;
+    size_t len;
+
+    (void)read_file(f, CLOCK, &bytes, &len); /* the wall clock is then trusted */
+    return oc_kv_clock_parse(oc_span(bytes, len));
+}
+
 int oc_kv_files_open(struct oc_kv_files *f, const char *path, struct oc_kv_epochs *epochs,
                      struct oc_error *err) {
     struct stat st;
@@ -152,6 +162,9 @@ int oc_kv_files_open(struct oc_kv_files *f, const char *path, struct oc_kv_epoch
         return oc_error_set(
             err, OC_E_EXISTS,
             "--ssd-cache-path: '%.200s' is in use by another manager, or is given twice", path);
+    }
+    if (f->has_times) {
+        f->last_clock = load_clock(f);
     }
     int r = load_state(f, epochs, err); /* a read-only directory still knows its drops */
     if (r == 0 && faccessat(f->fd, ".", W_OK | X_OK, AT_EACCESS) != 0) {
@@ -298,6 +311,13 @@ static int replace(const struct oc_kv_files *f, const char *staged, const char *
         errnum = errno;
     }
     return errnum;
+}
+
+int oc_kv_files_save_clock(const struct oc_kv_files *f, struct oc_kv_store_clock reading) {
+    uint8_t record[OC_KV_CLOCK_BYTES];
+
+    oc_kv_clock_encode(reading, record);
+    return replace(f, NEW_CLOCK, CLOCK, oc_span(record, sizeof record));
 }
 
 int oc_kv_files_save_models(const struct oc_kv_files *f, struct oc_span record) {

@@ -1,11 +1,13 @@
-/* The files of one SSD directory: orbitkv.state and orbitkv.models, and orbitkv-ID.blocks,
- * orbitkv-ID.index and perhaps orbitkv-ID.times for each segment. No other name is opened or
- * deleted. Every call blocks. Those that return an int without an oc_error return 0 or an errno. */
+/* The files of one SSD directory: orbitkv.state, orbitkv.models and perhaps orbitkv.clock, and
+ * orbitkv-ID.blocks, orbitkv-ID.index and perhaps orbitkv-ID.times for each segment. No other name
+ * is opened or deleted. Every call blocks. Those that return an int without an oc_error return 0 or
+ * an errno. */
 #ifndef OC_KV_SSD_FILES_H
 #define OC_KV_SSD_FILES_H
 
 #include <stdatomic.h>
 
+#include "core/kv/block/expiry.h"
 #include "core/kv/ssd/clean.h"
 #include "kv/ssd/io.h"
 
@@ -19,6 +21,7 @@ struct oc_kv_files {
     bool has_times;            /* likewise */
     int errnum;                /* why the directory cannot be used, or 0 */
     bool has_state;            /* at start */
+    struct oc_kv_store_clock last_clock; /* likewise */
 };
 
 /* Creates the directory if only its last part is missing, locks it, and merges its state into
@@ -58,7 +61,8 @@ bool oc_kv_files_lack_inodes(const struct oc_kv_files *f);
 /* Whether somebody has deleted the state file. */
 bool oc_kv_files_lack_state(const struct oc_kv_files *f);
 bool oc_kv_files_lack_models(const struct oc_kv_files *f);
-/* These three are durable when they return 0. */
+/* These four are durable when they return 0. */
+int oc_kv_files_save_clock(const struct oc_kv_files *f, struct oc_kv_store_clock reading);
 int oc_kv_files_save_models(const struct oc_kv_files *f, struct oc_span record);
 int oc_kv_files_save_state(const struct oc_kv_files *f, struct oc_span state);
 int oc_kv_files_delete_state(const struct oc_kv_files *f);

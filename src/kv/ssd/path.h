@@ -86,6 +86,8 @@ struct oc_kv_path {
     struct oc_buf models; /* likewise, for the labels */
     uint64_t models_version;
     bool models_due, models_saved;
+    struct oc_kv_store_clock clock; /* the last that was due to be saved */
+    bool clock_due;
     int error;
     bool probes, syncs_deletions, deletion_failed;
     uint64_t room_bytes;      /* the free space, after a probe or a failure */

@@ -14,6 +14,9 @@
 #define STALLED_WRITE_NS   (30 * OC_NS_PER_S)
 #define READ_BATCH_BYTES   (UINT64_C(16) << 20)
 #define CAPACITY_BYTES_MIN (UINT64_C(1) << 20)
+/* The clock is saved in each such part of the maximum age, but not more often than this. */
+#define CLOCK_PART  64u
+#define CLOCK_S_MIN 60u
 /* Writes pin at most this part of the pool, so a stalled disk cannot stop the saves. */
 #define POOL_PART 8u
 
@@ -145,6 +148,9 @@ static void run_write(struct oc_job *job) {
         (p->models_due || oc_kv_files_lack_models(&p->files))) {
         p->models_saved = oc_kv_files_save_models(&p->files, oc_buf_span(&p->models)) == 0;
     }
+    if (p->error == 0 && p->clock_due) {
+        (void)oc_kv_files_save_clock(&p->files, p->clock); /* an older one only helps less */
+    }
     if (p->error == 0 && p->write.count > 0) {
         p->error = p->write.from != NULL
                        ? move_blocks(p)
@@ -247,6 +253,16 @@ static void plan_models(struct oc_kv_path *p, uint64_t now_ns) {
     }
 }
 
+static void plan_clock(struct oc_kv_path *p) {
+    const struct oc_kv_store *store = p->ssd->store;
+    uint64_t period_s = oc_max(oc_kv_store_max_age_s(store) / CLOCK_PART, CLOCK_S_MIN);
+
+    p->clock_due = p->files.has_times && oc_kv_store_time_s(store) >= p->clock.time_s + period_s;
+    if (p->clock_due) {
+        p->clock = oc_kv_store_read_clock(store);
+    }
+}
+
 static void start_write(struct oc_kv_path *p, uint64_t now_ns) {
     struct oc_kv_store *store = p->ssd->store;
 
@@ -269,6 +285,7 @@ static void start_write(struct oc_kv_path *p, uint64_t now_ns) {
     if (planned || p->state_due || (p->models_due && p->ssd->stop_ns == 0) || p->probes ||
         now_ns >= p->check_ns) {
         p->check_ns = p->ssd->stop_ns == 0 ? now_ns + CHECK_MS * OC_NS_PER_MS : UINT64_MAX;
+        plan_clock(p);
         p->writing = true;
         p->start_ns = now_ns;
         p->error = 0;
@@ -401,6 +418,7 @@ static int open_path(struct oc_kv_path *p, const char *path, struct oc_error *er
     if (r != 0 && p->files.errnum == 0 && !p->ssd->cfg.starts_without_paths) {
         return oc_error_set(err, r, "%s", p->failure.msg);
     }
+    oc_kv_store_resume_time(p->ssd->store, p->files.last_clock);
     return open_readers(p, err);
 }
 

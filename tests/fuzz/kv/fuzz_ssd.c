@@ -64,6 +64,14 @@ static void parse_models(struct oc_span bytes) {
     oc_kv_store_done(&store);
 }
 
+static void parse_clock(struct oc_span bytes) {
+    const struct oc_kv_store_clock reading = oc_kv_clock_parse(bytes);
+    uint8_t encoded[OC_KV_CLOCK_BYTES];
+
+    oc_kv_clock_encode(reading, encoded);
+    OC_CHECK(reading.time_s == 0 || memcmp(encoded, bytes.p, sizeof encoded) == 0);
+}
+
 static void recover(struct oc_span index) {
     static struct oc_kv_store store;
     static struct oc_kv_ssd_index ssd;
@@ -104,6 +112,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
         }
         parse_state(oc_span(bytes, len));
         parse_models(oc_span(bytes, len));
+        parse_clock(oc_span(bytes, len));
         recover(oc_span(bytes, len));
         clean(oc_span(bytes, len));
         free(bytes);

@@ -351,6 +351,34 @@ def test_blocks_without_a_time_age_from_the_first_start_with_a_maximum_age(kv, d
     wait_for(lambda: prompt.traces(disk) == 0, "the erasure")
 
 
+@pytest.mark.parametrize("corrected", ["running", "stopped"])
+def test_correcting_a_clock_that_booted_a_month_behind_erases_nothing(kv, disk, corrected):
+    clock, before, meanwhile = WallClock(kv), Prompt("model", 0), Prompt("model", 1)
+    manager = kv.manager(*ssd(disk), "--max-age=10h", env=clock.env)
+    before.save(manager)
+    assert manager.stop() == 0
+    clock.set_hour(-720)
+    meanwhile.save(manager.start())
+    if corrected == "running":
+        clock.set_hour(1)
+    assert manager.stop() == 0
+    for hour, blocks in ((9, 16), (11, 0)):
+        clock.set_hour(hour)
+        assert manager.start().metric(ON_SSD) == blocks
+        assert manager.stop() == 0
+
+
+def test_blocks_still_expire_after_a_clock_that_was_a_month_ahead(kv, disk):
+    clock = WallClock(kv)
+    clock.set_hour(720)
+    manager = kv.manager(*ssd(disk), "--max-age=10h", env=clock.env)
+    Prompt("model", 0).save(manager)
+    for hour, blocks in ((0, 8), (9, 8), (11, 0)):
+        assert manager.stop() == 0
+        clock.set_hour(hour)
+        assert manager.start().metric(ON_SSD) == blocks
+
+
 def test_migration_makes_no_block_younger(kv, disk):
     etcd, clock = kv.etcd(), WallClock(kv)
     flags = [*PATIENT, "--max-age=10h"]

@@ -2,7 +2,6 @@
  * expired ones, and the time at which the next pass is due. */
 #include "core/kv/block/expiry.h"
 
-#include "base/clock.h"
 #include "base/minmax.h"
 #include "core/kv/block/private.h"
 
@@ -12,20 +11,39 @@
 #define PASS_PAUSE_S 5u /* at most, between two passes */
 /* A block that a query has promised stays so much longer, since its load is about to follow. */
 #define LEASE_GRACE_S 5u
+/* In 2096. It leaves the time ten years to run after a wall clock that was far ahead. */
+#define WALL_S_MAX 4000000000u
+/* A wall clock that is no further behind the last process's time counts as correct. */
+#define SKEW_S 60u
 
 uint32_t oc_kv_store_max_age_s(const struct oc_kv_store *s) {
     return s->expiry.max_age_s;
 }
 
-void oc_kv_store_set_time(struct oc_kv_store *s, uint64_t wall_ns) {
-    uint32_t now_s =
-        (uint32_t)oc_max(oc_min(wall_ns / OC_NS_PER_S, UINT32_MAX), OC_KV_LONG_AGO_S + 1);
+void oc_kv_store_set_time(struct oc_kv_store *s, struct oc_now now) {
+    uint64_t wall_ns = oc_min(now.wall_ns, WALL_S_MAX * OC_NS_PER_S);
 
-    if (now_s < s->expiry.now_s) { /* a pass must bring the times in the future back */
-        s->expiry.oldest_s = OC_KV_LONG_AGO_S;
-        s->expiry.pass_s = 0;
+    s->expiry.base_ns = oc_max(s->expiry.base_ns, oc_excess(wall_ns, now.mono_ns));
+    uint64_t now_s = (s->expiry.base_ns + now.mono_ns) / OC_NS_PER_S;
+    s->expiry.now_s = (uint32_t)oc_max(oc_min(now_s, UINT32_MAX), OC_KV_LONG_AGO_S + 1);
+    s->expiry.wall_s = (uint32_t)(wall_ns / OC_NS_PER_S);
+}
+
+struct oc_kv_store_clock oc_kv_store_read_clock(const struct oc_kv_store *s) {
+    return (struct oc_kv_store_clock){s->expiry.now_s, s->expiry.wall_s};
+}
+
+void oc_kv_store_resume_time(struct oc_kv_store *s, struct oc_kv_store_clock last) {
+    uint64_t time_s = last.time_s;
+
+    /* A wall clock that is still behind may at least show how long the downtime was. */
+    if (s->expiry.wall_s + SKEW_S < last.time_s) {
+        time_s = oc_min(time_s + oc_excess(s->expiry.wall_s, last.wall_s), UINT32_MAX);
     }
-    s->expiry.now_s = now_s;
+    if (time_s > s->expiry.now_s) {
+        s->expiry.base_ns += (time_s - s->expiry.now_s) * OC_NS_PER_S;
+        s->expiry.now_s = (uint32_t)time_s;
+    }
 }
 
 uint32_t oc_kv_store_time_s(const struct oc_kv_store *s) {

@@ -34,7 +34,8 @@ struct oc_kv_store {
         struct oc_kv_scan scan;
     } ages;
     struct {
-        uint32_t max_age_s, now_s;
+        uint32_t max_age_s, now_s, wall_s;
+        uint64_t base_ns; /* the time less the monotonic clock; it never falls */
         uint32_t
             oldest_s;    /* no block's time is lower, except ahead of the scan; 0: none is known */
         uint32_t pass_s; /* when the last pass began */

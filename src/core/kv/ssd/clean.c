@@ -46,8 +46,7 @@ void oc_kv_cleanings_review(struct oc_kv_ssd_index *x, bool is_last) {
         struct oc_kv_segment *g = OC_CONTAINER(it, struct oc_kv_segment, link);
 
         if ((records && g->group.has_new_uses) ||
-            (g->has_remains &&
-             (g->remains_used_s > now_s || oc_kv_store_has_expired(x->store, g->remains_used_s)))) {
+            (g->has_remains && oc_kv_store_has_expired(x->store, g->remains_used_s))) {
             oc_kv_segment_enqueue(x, g);
         }
     }

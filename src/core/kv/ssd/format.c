@@ -5,6 +5,7 @@
 #define FLOOR_VERSION 1001u
 #define STATE_MAGIC   0x53564b4fu /* "OKVS" */
 #define MODELS_MAGIC  0x4d564b4fu /* "OKVM" */
+#define CLOCK_MAGIC   0x43564b4fu /* "OKVC" */
 #define HEADER_BYTES  16u
 #define FRAME_FIXED   64u
 #define EPOCH_BYTES   40u
@@ -262,4 +263,22 @@ int oc_kv_models_parse(struct oc_span bytes, struct oc_kv_store *store) {
         oc_kv_store_add_label(store, &pair[0], &pair[1]);
     }
     return 0;
+}
+
+/* ---- the clock ---- */
+
+void oc_kv_clock_encode(struct oc_kv_store_clock reading, uint8_t ret[OC_KV_CLOCK_BYTES]) {
+    uint8_t *end = put64(ret + HEADER_BYTES, reading.time_s | (uint64_t)reading.wall_s << 32);
+
+    OC_CHECK(seal_record(ret, end, CLOCK_MAGIC, OC_KV_SSD_VERSION) == OC_KV_CLOCK_BYTES);
+}
+
+struct oc_kv_store_clock oc_kv_clock_parse(struct oc_span bytes) {
+    struct oc_span body;
+
+    if (take_record(&bytes, CLOCK_MAGIC, OC_KV_SSD_VERSION, &body) != 0 ||
+        body.len != OC_KV_CLOCK_BYTES - HEADER_BYTES) {
+        return (struct oc_kv_store_clock){0};
+    }
+    return (struct oc_kv_store_clock){oc_load32(body.p), oc_load32(body.p + 4)};
 }

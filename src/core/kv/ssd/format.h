@@ -17,11 +17,14 @@
  * times: a third file of a segment, only with a maximum age. For each block of its frames, the Unix
  *        time (4) of its last use that was recorded; 0 if that is unknown.
  * state: floor (8), then for each dropped namespace its name (32) and epoch (8)
- * models: a file of its own. For each label, the namespace's name (32) and its model (32). */
+ * models: a file of its own. For each label, the namespace's name (32) and its model (32).
+ * clock: a file of its own, only with a maximum age. The store's time (4) and the wall clock's (4).
+ */
 #ifndef OC_CORE_KV_SSD_FORMAT_H
 #define OC_CORE_KV_SSD_FORMAT_H
 
 #include "base/mem.h"
+#include "core/kv/block/expiry.h"
 #include "core/kv/block/labels.h"
 #include "core/kv/ssd/index.h"
 
@@ -30,6 +33,7 @@
 #define OC_KV_FRAME_SLOTS_MAX    2048u
 #define OC_KV_STATE_BYTES(names) (24u + 40u * (size_t)(names))
 #define OC_KV_STATE_BYTES_MAX    OC_KV_STATE_BYTES(OC_KV_EPOCHS_MAX)
+#define OC_KV_CLOCK_BYTES        24u
 #define OC_KV_MODELS_BYTES_MAX   (16u + 64u * OC_KV_LABELS_MAX * OC_KV_LABEL_MODELS)
 
 /* `checksums` and `keys` point into the parsed bytes. */
@@ -69,5 +73,9 @@ int oc_kv_floor_parse(struct oc_span bytes, uint64_t *ret);
 int oc_kv_models_encode(const struct oc_kv_labels *labels, struct oc_buf *out);
 /* Adds them to the store's, or none if it fails as oc_kv_state_parse does. */
 int oc_kv_models_parse(struct oc_span bytes, struct oc_kv_store *store);
+
+void oc_kv_clock_encode(struct oc_kv_store_clock reading, uint8_t ret[OC_KV_CLOCK_BYTES]);
+/* Zeroed if it is damaged or of another version. */
+struct oc_kv_store_clock oc_kv_clock_parse(struct oc_span bytes);
 
 #endif

@@ -46,7 +46,7 @@ static void on_expiry(struct oc_timer *timer) {
 static void on_aging(struct oc_timer *timer) {
     struct oc_kv_upkeep *u = OC_CONTAINER(timer, struct oc_kv_upkeep, aging);
 
-    oc_kv_store_set_time(u->store, oc_loop_now_exact(timer->loop).wall_ns);
+    oc_kv_store_set_time(u->store, oc_loop_now_exact(timer->loop));
     start(timer, oc_kv_store_expire_idle(u->store) ? 0 : AGING_MS);
 }
 
