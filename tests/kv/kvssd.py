@@ -83,6 +83,11 @@ class Faults:
         for path in self.directory.iterdir():
             path.unlink()
 
+    def journal(self):
+        """(action, path) for each change or sync of a file since on("journal")."""
+        lines = (self.directory / "journal").read_text().splitlines()
+        return [(action, Path(path)) for action, path in (line.split(" ", 1) for line in lines)]
+
     def wait_stalled(self):
         wait_for((self.directory / "stalled").exists, "a request to stall")
 

@@ -1,6 +1,7 @@
 /* Preloaded into a manager, this makes its disk misbehave. A fault lasts while a file of its name
  * exists in the directory $SSD_FAULTS. It applies to the segments' data files, or to sendfile.
- * With $SSD_READ_BYTES_PER_S, the reads of the thread backend share that rate. */
+ * With $SSD_READ_BYTES_PER_S, the reads of the thread backend share that rate. While
+ * the file "journal" exists there, it gets a line for each change or sync of a file. */
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -43,6 +44,19 @@ static void stall(const char *fault) {
         }
         (void)poll(NULL, 0, 2); /* a pause */
     }
+}
+
+/* "ACTION PATH", after the call has returned. */
+static void record(const char *action, int fd) {
+    char link[32], path[PATH_MAX] = "";
+    int errnum = errno, journal = open(path_of("journal"), O_WRONLY | O_APPEND | O_CLOEXEC);
+
+    (void)snprintf(link, sizeof link, "/proc/self/fd/%d", fd); /* fits */
+    if (journal >= 0 && (readlink(link, path, sizeof path - 1) < 0 ||
+                         dprintf(journal, "%s %s\n", action, path) < 0 || close(journal) != 0)) {
+        abort();
+    }
+    errno = errnum;
 }
 
 static void delay(void) {
@@ -116,7 +130,32 @@ int fallocate64(int fd, int mode, off64_t offset, off64_t bytes) {
     if ((mode & FALLOC_FL_PUNCH_HOLE) != 0) {
         stall("stall_holes");
     }
-    return REAL(fallocate64)(fd, mode, offset, bytes);
+    int r = REAL(fallocate64)(fd, mode, offset, bytes);
+    if ((mode & FALLOC_FL_PUNCH_HOLE) != 0) {
+        record("change", fd);
+    }
+    return r;
+}
+
+ssize_t pwrite64(int fd, const void *data, size_t bytes, off64_t offset) {
+    ssize_t written = REAL(pwrite64)(fd, data, bytes, offset);
+
+    record("change", fd);
+    return written;
+}
+
+int unlinkat(int dir, const char *name, int flags) {
+    int r = REAL(unlinkat)(dir, name, flags);
+
+    record("change", dir);
+    return r;
+}
+
+int fsync(int fd) {
+    int r = REAL(fsync)(fd);
+
+    record("sync", fd);
+    return r;
 }
 /* NOLINTEND(readability-inconsistent-declaration-parameter-name) */
 

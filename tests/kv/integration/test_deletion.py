@@ -203,6 +203,26 @@ def test_writes_go_on_during_an_erasure(kv, disk):
     assert_undamaged(manager)
 
 
+def test_an_erasure_is_synced_before_it_is_reported(kv, disk):
+    faults = Faults(build_fault_library(kv.directory), kv.directory / "faults")
+    manager = kv.manager(*ssd(disk, capacity="16mb"), env=faults.env)
+    private, other = Prompt("private", 0, label="llama"), Prompt("other", 0, label="qwen")
+    interleave(manager, private, other)
+    Prompt("private", 1, 1024, label="llama").save(manager)
+    wait_idle(manager)
+    # The sync of the drop's state also covers the first 16 deletions.
+    assert len(list(disk.glob("*.blocks"))) > 20
+    blocks, index = min(disk.glob("*.blocks")), min(disk.glob("*.index"))
+    faults.on("journal")
+    assert run(manager, "drop", "llama", "--wait").returncode == 0
+    journal = faults.journal()
+    for path in (blocks, index, disk):
+        actions = [action for action, each in journal if each == path]
+        assert "change" in actions and actions[-1] == "sync", path
+    # A start takes an erased row as proof that its block is gone.
+    assert journal.index(("sync", blocks)) < journal.index(("change", index))
+
+
 def test_the_padding_on_ssd_has_no_bytes_of_an_earlier_block(kv, disk):
     manager, private = kv.manager(*ssd(disk)), Prompt("private", 0)
     private.save(manager)

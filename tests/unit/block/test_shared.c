@@ -1,4 +1,4 @@
-/* The decisions of the shared tier: its format, its backlog and its root. */
+/* The decisions of the shared tier: its format, its backlog, its root and its purge. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -8,6 +8,7 @@
 
 #include "core/kv/block/private.h"
 #include "core/kv/shared/backlog.h"
+#include "core/kv/shared/purge.h"
 #include "core/kv/shared/root.h"
 
 #define BLOCK      256u
@@ -490,6 +491,35 @@ static void the_pause_doubles_and_ends_only_after_a_read_of_the_root(void **stat
     assert_int_equal(root.pause.length_ns, OC_KV_PAUSE_MIN_NS);
 }
 
+static bool lacks_memory;
+
+void *__real_realloc(void *old, size_t bytes);
+void *__wrap_realloc(void *old, size_t bytes);
+
+void *__wrap_realloc(void *old, size_t bytes) {
+    return lacks_memory ? NULL : __real_realloc(old, bytes);
+}
+
+static void test_a_purge_that_lacks_memory_begins_again(void **state) {
+    OC_CLEANUP(oc_kv_purge_done) struct oc_kv_purge purge = {0};
+    OC_CLEANUP(oc_kv_epochs_done) struct oc_kv_epochs drops = {0};
+    struct oc_kv_object_key scope;
+
+    (void)state;
+    assert_true(oc_kv_epochs_raise(&drops, &name, 7));
+    lacks_memory = true;
+    bool has_begun = oc_kv_purge_begin(&purge, "prefix", &drops);
+    lacks_memory = false;
+    assert_false(has_begun);
+    assert_int_equal(purge.step, OC_KV_PURGE_IDLE);
+
+    assert_true(oc_kv_purge_begin(&purge, "prefix", &drops));
+    assert_int_equal(purge.step, OC_KV_PURGE_LISTS);
+    oc_kv_name_key("prefix", &name, &scope);
+    assert_int_equal(purge.scope.len, scope.len);
+    assert_memory_equal(purge.scope.text, scope.text, scope.len);
+}
+
 #define TEST(fn) cmocka_unit_test_setup_teardown(fn, set_up, tear_down)
 
 static void test_the_memo_forgets_its_oldest_entry_across_the_wrap(void **state) {
@@ -530,6 +560,7 @@ int main(void) {
         TEST(a_drop_is_covered_once_it_has_been_read_back),
         TEST(the_root_is_written_again_while_blocks_are),
         TEST(the_pause_doubles_and_ends_only_after_a_read_of_the_root),
+        cmocka_unit_test(test_a_purge_that_lacks_memory_begins_again),
         cmocka_unit_test(test_the_memo_forgets_its_oldest_entry_across_the_wrap),
     };
 
