@@ -7,6 +7,7 @@ import socket
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from urllib.parse import quote
 
 import pytest
 from kvharness import DEADLINE_S, DROPS_KEY, ROOT, hashes, manager_binary, payload
@@ -39,6 +40,12 @@ with orbitkv.connect(sys.argv[1], timeout=30) as cache:
 def last_release():
     subprocess.run([ROOT / "tools/build-previous", "kv"], check=True, timeout=3600)
     return ROOT / ".deps/previous-kv-0.8"
+
+
+@pytest.fixture(scope="session")
+def release_0_9():
+    subprocess.run([ROOT / "tools/build-previous", "kv", "0.9"], check=True, timeout=3600)
+    return ROOT / ".deps/previous-kv-0.9"
 
 
 def older_binary(previous):
@@ -111,6 +118,61 @@ def test_a_rolling_upgrade_keeps_the_ssds_and_the_sharing(kv, last_release, plac
         for source, reader in itertools.permutations(managers, 2):
             read_new_chain(source, reader)
     assert run(managers[0], "status").returncode == 0
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3900)  # It may have to build that release.
+def test_a_rolling_upgrade_from_0_9_keeps_the_sharing_and_the_drops(kv, release_0_9):
+    etcd, node, older = kv.etcd(new=True), Node(kv, "ocache").start(), older_binary(release_0_9)
+    flags = [*PATIENT[:2], "--catalog-placement=auto", "--max-age=7d", *shared(node)]
+    managers = [
+        kv.member(etcd, name, "ab", *flags, *ssd(kv.directory / name), start=False)
+        for name in "abc"
+    ]
+    keys, kept, dropped = hashes(4), {}, []
+
+    def blocks(cache, name):
+        return cache.namespace(name, KIB, model=name)
+
+    def save(manager, name):
+        data = payload(4 * KIB, name)
+        with manager.connect() as cache:
+            assert blocks(cache, name).save(keys, data) == 4
+        manager.sync()
+        return data
+
+    def read(manager, name):
+        with manager.connect() as cache:
+            return restored(blocks(cache, name), keys)
+
+    def check(step):
+        wait_members(*managers)
+        wait_settled(managers)
+        for number, (holder, dropper) in enumerate(itertools.permutations(managers, 2)):
+            read_new_chain(holder, dropper)
+            name = f"dropped {step} {number}"
+            assert save(holder, name) == read(dropper, name)
+            wait_written(holder)
+            assert dropper.post(f"/cache/drop?model={quote(name)}")[0] == 200
+            dropped.append(name)
+        kept[f"kept {step}"] = save(managers[step % 3], f"kept {step}")
+        for manager in managers:
+            assert {name: read(manager, name) for name in kept} == kept
+            assert [name for name in dropped if read(manager, name)] == []
+
+    for manager in managers:
+        start_as(manager, older)
+    check(0)
+    steps = [*((manager, manager_binary()) for manager in managers), (managers[0], older)]
+    for step, (manager, binary) in enumerate(steps, 1):
+        save(manager, f"missed {step}")
+        assert manager.stop() == 0
+        with managers[step % 3].connect() as cache:
+            blocks(cache, f"missed {step}").drop()
+        dropped.append(f"missed {step}")
+        manager.command[0] = binary
+        manager.start()
+        check(step)
 
 
 def test_a_member_with_another_protocol_is_named(kv):
