@@ -16,6 +16,8 @@
 #define EXTRA_NS (3 * OC_NS_PER_S)
 /* Half of the time after which a client gives a request up by default. */
 #define HOLD_NS OC_NS_PER_S
+/* For a client that stays connected: the goodbye, a hold and the return together. */
+#define STAY_NS (HOLD_NS * 3 / 2)
 
 uint64_t oc_kv_successors_deadline_ns(const struct oc_kv_manager *m, uint64_t latest_ns) {
     if (m->pooler.drain.state == OC_KV_DRAIN_NO_PEER) {
@@ -104,6 +106,7 @@ static void check_flush(struct oc_kv_standby *s, uint64_t now_ns) {
     oc_log(OC_LOG_INFO, "leaving etcd until an engine connects, or for 10 s");
     s->state = OC_KV_STANDBY_LEAVING;
     s->deadline_ns = now_ns + LEAVE_NS;
+    s->stay_end_ns = now_ns + STAY_NS;
     s->has_left = true;
     oc_kv_dropper_leave(&m->dropper);
     oc_kv_engines_set_access(&m->engines, OC_KV_ENGINES_WAIT);
@@ -117,7 +120,7 @@ void oc_kv_standby_begin(struct oc_kv_standby *s) {
     if (m->stopping || s->state == OC_KV_STANDBY_MIGRATING || s->state == OC_KV_STANDBY_LEAVING) {
         return;
     }
-    if (s->has_left) { /* so no engine has saved anything since */
+    if (s->has_left) { /* so no block can migrate */
         become_ready(s, now_ns);
         return;
     }
@@ -169,14 +172,17 @@ void oc_kv_standby_end(struct oc_kv_standby *s) {
 static void check_return(struct oc_kv_standby *s, uint64_t now_ns) {
     struct oc_kv_manager *m = s->manager;
 
+    if (!has_engines(&m->engines)) {
+        s->stay_end_ns = UINT64_MAX;
+    }
     if (!m->dropper.has_left) {
         oc_kv_engines_set_access(&m->engines, OC_KV_ENGINES_SERVED);
-    } else if (!s->has_left && now_ns >= s->hold_end_ns) {
+    } else if (now_ns >= s->stay_end_ns || (!s->has_left && now_ns >= s->hold_end_ns)) {
         oc_kv_engines_set_access(&m->engines, OC_KV_ENGINES_FRESH);
     }
 }
 
-/* A client that is still connected gets no answer meanwhile, and learns of no drop. A container
+/* A client that is still connected gets no older block meanwhile, and learns of no drop. A container
  * that ends with `orbitkv run` has ended by then. */
 static bool has_held_clients_long(const struct oc_kv_standby *s, uint64_t now_ns) {
     return s->has_left && now_ns >= s->hold_end_ns && has_engines(&s->manager->engines);

@@ -21,6 +21,7 @@ struct oc_kv_standby {
     struct oc_timer timer;
     uint64_t drain_end_ns, deadline_ns; /* the second is of the present state */
     uint64_t hold_end_ns;               /* of the engines' requests */
+    uint64_t stay_end_ns;               /* likewise, while one stays connected */
     uint64_t count;                     /* how often it has become ready */
     bool has_left;                      /* etcd, and has not begun to return */
     bool was_drained;                   /* by an operator, which outlasts the standby */

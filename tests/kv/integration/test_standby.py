@@ -127,6 +127,19 @@ def test_a_client_that_stays_connected_gets_no_block_that_was_dropped_after_the_
 
 
 @pytest.mark.long
+def test_a_client_that_stays_connected_does_not_time_out_if_etcd_fails(kv):
+    etcd = kv.etcd()
+    manager = kv.member(etcd, "a", ["a"], "--drain-timeout-secs=0", *PATIENT)
+    blocks = manager.connect(timeout=2).namespace("model", 4)  # the default
+    manager.process.send_signal(signal.SIGUSR2)
+    etcd.pause()
+    wait_for(lambda: _local.ask(manager.socket).facts["on_standby"], "the goodbye")
+    assert blocks.save([b"key"], b"data") == 1
+    assert restored(blocks, [b"key"]) == b"data"
+    etcd.resume()
+
+
+@pytest.mark.long
 def test_it_says_goodbye_after_a_worker_that_is_slow_to_exit(kv):
     a, b = pair(kv)
     worker = a.connect()
