@@ -170,6 +170,25 @@ def test_a_flush_goes_on_after_its_deadline_and_spares_later_writes(shimmed_node
         assert c.list_all() == sorted(later)
 
 
+def test_abandoned_flushes_that_wait_for_a_thread_spare_later_writes(shimmed_node, tmp_path):
+    stall = tmp_path / "stall"
+    n = shimmed_node([f'-DSTALL_WHILE="{stall}"'])
+    assert pipeline(n, "PUT", [f"k{i}" for i in range(5000)], "v") == 5000
+    stall.touch()
+    try:
+        for _ in range(10):  # a client's retries; the node has 8 threads for them
+            with socket.create_connection((n.host, n.http_port), timeout=60) as s:
+                s.sendall(b"DELETE /v1/objects?all=true HTTP/1.0\r\nGrpc-Timeout: 100m\r\n\r\n")
+                assert s.recv(4096).startswith(b"HTTP/1.1 504 ")
+        assert pipeline(n, "PUT", ["later"], "v") == 1
+    finally:
+        stall.unlink()
+    wait_for(lambda: n.metrics()["ocache_keys_total"] <= 1, 60, "the end of the flushes")
+    assert n.stop() == 0
+    with n.start().client() as c:
+        assert c.list_all() == ["later"]
+
+
 def test_a_stop_waits_for_its_sync_beyond_the_drain_timeout(shimmed_node, tmp_path):
     stall = tmp_path / "stall"
     n = shimmed_node([f'-DSTALL_WHILE="{stall}"'], "-drain-timeout", "100ms")

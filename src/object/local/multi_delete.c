@@ -12,6 +12,7 @@
  * cache, and cannot know when the flush ends. */
 #include <stdlib.h>
 
+#include "base/minmax.h"
 #include "core/replica/purge.h"
 #include "object/local/local.h"
 
@@ -181,8 +182,9 @@ static bool covers_every_key(struct oc_svc_sweep *op) {
 
 static void begin_clearing(struct oc_svc_sweep *op) {
     struct oc_objects *objects = op->w->svc->cfg.objects;
-    /* First, so that a key which the lists miss has a later version. */
-    uint64_t through = oc_objects_landed_version(objects);
+    /* First, so that a key which the lists miss has a later version. The caller may have gone while
+     * this waited for a thread, so later writes are left to the walk. */
+    uint64_t through = oc_min(oc_objects_landed_version(objects), op->began_seq);
 
     if (covers_every_key(op) && oc_clearing_begin(objects, through, &op->clearing) == 0) {
         op->stage = SWEEP_CLEARING;
