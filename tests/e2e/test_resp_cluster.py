@@ -1,5 +1,8 @@
 """Redis commands in a cluster that loses a node."""
 
+import random
+import socket
+
 import pytest
 from cluster import LONGEST_LEASE, all_joined, free_ports
 from harness import http_get, wait_for
@@ -12,9 +15,10 @@ pytestmark = pytest.mark.cluster
 
 @pytest.fixture
 def cluster(tmp_path):
-    ports, nodes = free_ports(3), []
+    nodes = []
 
-    def start(*args):
+    def start(*args, size=3):
+        ports = free_ports(size)
         for port in ports:
             nodes.append(Replica(tmp_path / str(port), f"n{port}", port, ports, *PORT, *args))
             nodes[-1].start(wait_ready=False)
@@ -51,6 +55,26 @@ def test_a_node_that_missed_a_flush_brings_no_key_back(cluster, factor):
         for db, count in enumerate((0, 0, len(keys))):
             assert c("SELECT", db) == "OK"
             assert answered(c, "EXISTS", *keys) == answered(c, "DBSIZE") == count
+
+
+@pytest.mark.long
+def test_an_abandoned_flush_spares_overwrites_while_replication_is_off(cluster):
+    node = cluster("-replication-factor", "1", "-rejoin", "keep", size=1)[0]
+    keys = [f"k{i:06}" for i in range(200_000)]
+    later = random.Random(0).sample(keys, 60_000)
+
+    def fill(c, names):
+        for i in range(0, len(names), 500):
+            assert c("MSET", *(x for k in names[i : i + 500] for x in (k, 1))) == "OK"
+
+    with Conn(node.resp_port) as c:
+        fill(c, keys)
+        with socket.create_connection((node.host, node.http_port), timeout=60) as s:
+            s.sendall(b"DELETE /v1/objects?all=true HTTP/1.0\r\nGrpc-Timeout: 20m\r\n\r\n")
+            assert s.recv(4096).startswith(b"HTTP/1.1 504 ")
+        fill(c, later)
+        wait_for(lambda: c("DBSIZE") <= len(later), 60, "the end of the flush")
+        assert c("EXISTS", *later) == len(later)
 
 
 @pytest.mark.long

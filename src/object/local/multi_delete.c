@@ -65,11 +65,16 @@ static int collect(void *arg, struct oc_span key, const struct oc_object *obj) {
     }
     op->last = oc_span(memcpy(b->data + b->len, key.p, key.len), key.len);
     b->len += key.len;
-    if (obj->seq > op->began_seq && atomic_load(&op->abandoned)) {
-        return 0;
+    struct oc_write deletion = {.is_delete = true, .key = op->last};
+    if (atomic_load(&op->abandoned)) {
+        if (obj->seq > op->began_seq) {
+            return 0;
+        }
+        deletion.condition = OC_WRITE_IF_VERSION; /* it may be overwritten before the commit */
+        deletion.if_version = obj->version;
     }
     op->counted[op->count] = oc_share_has(&op->share, key, obj->seq);
-    op->writes[op->count++] = (struct oc_write){.is_delete = true, .key = op->last};
+    op->writes[op->count++] = deletion;
     return 0;
 }
 
@@ -97,6 +102,9 @@ static int delete_batch(struct oc_svc_sweep *op) {
     for (unsigned i = 0; i < op->count; i++) {
         int one = op->writes[i].result;
 
+        if (one == OC_E_PRECONDITION) { /* the listed value has gone already */
+            continue;
+        }
         if (one != OC_AGAIN) {
             oc_svc_count_write(s, true, false, one, 0);
         }
