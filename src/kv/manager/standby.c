@@ -182,8 +182,8 @@ static void check_return(struct oc_kv_standby *s, uint64_t now_ns) {
     }
 }
 
-/* A client that is still connected gets no older block meanwhile, and learns of no drop. A container
- * that ends with `orbitkv run` has ended by then. */
+/* A client that is still connected gets no older block meanwhile, and learns of no drop. A
+ * container that ends with `orbitkv run` has ended by then. */
 static bool has_held_clients_long(const struct oc_kv_standby *s, uint64_t now_ns) {
     return s->has_left && now_ns >= s->hold_end_ns && has_engines(&s->manager->engines);
 }
