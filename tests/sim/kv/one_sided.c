@@ -45,7 +45,8 @@ static void read_block(struct sim_host *at, const struct sim_event *e) {
     }
     const uint8_t *from = p->source->kv.pool.base + (uint32_t)read->addresses[p->verified];
     uint8_t *to = self->kv.pool.base + b->extent.offset;
-    bool is_late = sim_world.now_ns > p->pinned_until_ns;
+    /* A read that starts after its grant has expired has no time left, not even this instant. */
+    bool is_late = sim_world.now_ns >= p->pinned_until_ns;
     if (!is_late) {
         sim_check_pinned(p->source, from, b->ns->block_bytes);
     }
