@@ -168,9 +168,9 @@ def log_drafts(path):
 def delay(seconds, owner, name):
     method = getattr(owner, name)
 
-    def delayed(*args):
+    def delayed(*args, **kwargs):
         time.sleep(seconds)
-        return method(*args)
+        return method(*args, **kwargs)
 
     setattr(owner, name, delayed)
 
