@@ -1,5 +1,6 @@
 """Real servers in basic mode. The stage `engines` also runs this on the oldest such SGLang."""
 
+import contextlib
 import json
 import os
 from concurrent.futures import ThreadPoolExecutor
@@ -195,12 +196,13 @@ def test_other_calls_turn_it_off(sglang_launcher, kv, route):
     assert_off(server, manager, "basic mode cannot tell what")
 
 
+@pytest.mark.skipif(IS_OLD, reason="an old SGLang cannot flush while a request is queued")
 @pytest.mark.parametrize("ranks", [1, 2])
-def test_a_paused_update_waits_for_a_pending_load(site, sglang_launcher, kv, ranks):
+def test_a_paused_update_cancels_a_pending_load(site, sglang_launcher, kv, ranks):
     manager, gate, prompt = kv.manager(), Gate(kv.directory / "gate"), new_prompt()
     options = {"tp_size": ranks, "disable_overlap_schedule": False}
     server = start(sglang_launcher, kv, manager, env=gate.env, **options)
-    old = compute(server, prompt)
+    old, new = compute(server, prompt), site.other.cold(prompt)
     with ThreadPoolExecutor(1) as thread, gate.holding(server, prompt) as load:
         server.post("/pause_generation", mode="retract")
         update = thread.submit(server.update, site.folder)
@@ -208,9 +210,58 @@ def test_a_paused_update_waits_for_a_pending_load(site, sglang_launcher, kv, ran
         load.release()
         update.result()
         server.post("/continue_generation")
-        assert load.reply.result().matches(old)
-    new = server.generate(prompt)
-    assert new.cached == 0 and new.matches(site.other.cold(prompt)) and not new.matches(old)
+        assert load.reply.result().matches(new)
+    assert server.generate(prompt).matches(new) and not new.matches(old)
+
+
+@contextlib.contextmanager
+def running(server):
+    """A request that takes at least 300 s, and is aborted at the end."""
+    server.post("/slow_down", forward_sleep_time=0.2)
+    sampling = {"max_new_tokens": 1500, "ignore_eos": True}
+    fields = {"input_ids": new_prompt(), "sampling_params": sampling, "stream": True}
+    with contextlib.closing(server.send("/generate", rid="long", **fields)) as connection:
+        reply = connection.getresponse()
+        assert reply.readline().startswith(b"data:")
+        yield
+        server.post("/slow_down", forward_sleep_time=None)
+        server.post("/abort_request", rid="long")
+        assert b'"abort"' in reply.read()
+
+
+@pytest.mark.parametrize("call", ["in_place", "retract", "version"])
+def test_no_call_waits_for_a_running_request(site, sglang_launcher, kv, call):
+    server = start(sglang_launcher, kv, site.manager)
+    with running(server):
+        if call == "version":
+            server.name("2")
+        else:
+            server.post("/pause_generation", mode=call)
+        assert server.status("/server_info", method="GET") == 200
+        server.post("/continue_generation")
+        assert server.generate(new_prompt()).cached == 0
+
+
+@pytest.mark.skipif(IS_OLD, reason="an old SGLang cannot flush while a request is queued")
+@pytest.mark.parametrize("path", [recommended, host_cache])
+def test_each_paused_update_flushes(site, sglang_launcher, kv, path):
+    """SGLang looks a retracted request up again, even in off mode."""
+    server, prompt = start(sglang_launcher, kv, site.manager, path), new_prompt()
+    server.generate(prompt)
+    for _ in range(2):
+        with running(server):
+            server.post("/pause_generation", mode="retract")
+            server.update(site.folder)
+            server.post("/continue_generation")
+    assert server.generate(prompt).matches(site.other.cold(prompt))
+
+
+def test_a_flush_waits_for_a_pending_save(site, sglang_launcher, kv):
+    server = start(sglang_launcher, kv, site.manager, env={"COPY_DELAY_S": "0.5"})
+    prompt = new_prompt()
+    server.generate(prompt)
+    server.post("/flush_cache")
+    assert server.generate(prompt).loaded == HIT
 
 
 @pytest.mark.parametrize(("ranks", "part"), [(1, "[:]"), (2, "[1, 1]")])

@@ -61,23 +61,24 @@ class BasicEngine:
         if hasattr(self, "pages"):
             self.pages.close()
 
-    def read(self, inputs: Sequence[Any]) -> int:
-        harmless = len(inputs)
-        for index, message in enumerate(inputs):
+    def read(self, inputs: Sequence[Any]) -> None:
+        for message in inputs:
             with self._off_on_failure():
                 for request in messages.requests_in(message):
                     self._read_request(request)
             if self._has_ended:
                 continue
             if not messages.is_harmless(message):
-                self._has_ended, harmless = True, index
+                self._has_ended = True
                 self.turn_off(f"basic mode cannot tell what {type(message).__name__} changes")
             elif type(message).__name__ == messages.FLUSH:
                 self._verify_weights()
         with self._off_on_failure():
             if self.is_on and self._weights.have_signs():
                 raise Error("the weights have changed")
-        return harmless
+
+    def may_flush(self, message: object) -> bool:
+        return type(message).__name__ == messages.FLUSH or not messages.is_harmless(message)
 
     def _describe_ranks(self, pool: Any, began_ns: int) -> list[dict[str, object]]:
         own: dict[str, object] | str

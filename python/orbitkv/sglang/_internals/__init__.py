@@ -1,7 +1,8 @@
 """All that the backend and the linker take from SGLang beyond its public interfaces.
 
+    holding.py     in basic mode, delays a flush or a weight update until the transfers have ended
     hooks.py       the functions of SGLang that the plug-in wraps
-    inputs.py      the two hooks of basic mode, and all else that it uses
+    inputs.py      the two hooks of basic mode, and what it reads from SGLang
     linking.py     the hooks of the linker: when loads begin, parents, and lost prefixes
     names.py       the names that they use, which are checked at the start
     registry.py    installs those hooks, and tells which have failed

@@ -1,4 +1,4 @@
-"""All that basic mode takes from SGLang's scheduler. Importing this module does not import SGLang.
+"""What basic mode reads from SGLang's scheduler. Importing this module does not import SGLang.
 
 It sees each message to the scheduler before SGLang does. Calls of the backend for each request, and
 before a change of the weights, would replace this module.
@@ -7,7 +7,6 @@ before a change of the weights, would replace this module.
 from __future__ import annotations
 
 import contextlib
-import logging
 import time
 from array import array
 from collections.abc import Callable, Sequence
@@ -17,6 +16,7 @@ from ..._adapter.names import missing_from
 from ..._client.errors import Error
 from ..._identity.file_changes import hold_folder
 from ..._identity.source_files import read_ahead
+from .holding import HeldMessages
 from .wrapping import wrap
 
 _SCHEDULER = "sglang.srt.managers.scheduler.Scheduler"
@@ -24,32 +24,26 @@ _NAMES = {
     "sglang.srt.managers.scheduler:Scheduler": ["process_input_requests(inputs)", "is_fully_idle()"]
 }
 _BACKEND_ARGUMENTS = ("hicache_storage_backend", "unified_cache_external_linker_backend")
-# Ranks must release the messages in the same step, so a count limits the wait, to at least 60 s.
-_MAX_HELD_STEPS, _HELD_STEP_S = 60_000, 0.001
 
 
 class Reader(Protocol):
-    def read(self, messages: Sequence[Any]) -> int:
-        """Returns how many of them precede the one that ends basic mode, alike on all ranks."""
+    def read(self, messages: Sequence[Any]) -> None: ...
+
+    def may_flush(self, message: object) -> bool:
+        """It is alike on all ranks."""
 
     def turn_off(self, reason: str) -> None: ...
 
 
 class Inputs:
-    """One for each process. Only the scheduler's thread may call it.
-
-    The message that ends basic mode may be a weight update. SGLang would refuse its flush, or even
-    crash, while a save is pending or a queued request has loaded pages. Cancelling those needs many
-    private names, so that message and all later ones wait until the engine is idle.
-    """
+    """One for each process. Only the scheduler's thread may call it."""
 
     def __init__(self) -> None:
         self._began_ns: int | None = None  # when the scheduler's constructor began
         self._has_started = False
         self._at_start: Callable[[int], Reader | None] | None = None
         self._reader: Reader | None = None
-        self._held: list[Any] = []
-        self._held_steps = 0
+        self._held: HeldMessages | None = None
 
     def call_at_start(self, start: Callable[[int], Reader | None]) -> None:
         """`start` gets a time before the load. Its result, if any, reads every message.
@@ -79,6 +73,7 @@ class Inputs:
         if self._at_start is not None:
             self._reader = self._at_start(self._began_ns)
         if self._reader is not None:
+            self._held = HeldMessages(self._reader.may_flush)
             # Without the keys before them, the pages of generated tokens are not saved.
             with contextlib.suppress(AttributeError):
                 scheduler.tree_cache.hicache_storage_pass_prefix_keys = True
@@ -86,33 +81,17 @@ class Inputs:
     def process(
         self, original: Callable[..., object], scheduler: Any, *args: Any, **kwargs: object
     ) -> object:
-        if self._reader is None:
+        if self._reader is None or self._held is None:
             return original(scheduler, *args, **kwargs)
         if not args or not isinstance(args[0], list):
             self._reader.turn_off("process_input_requests() has not got a list of messages")
             return original(scheduler, *args, **kwargs)
         messages, *others = args
-        harmless = self._reader.read(messages)
-        if self._held:
-            messages = self._hold_or_release(scheduler, messages)
-        elif harmless < len(messages):
-            messages, self._held = messages[:harmless], messages[harmless:]
-        return original(scheduler, messages, *others, **kwargs)
-
-    def _hold_or_release(self, scheduler: Any, messages: list[Any]) -> list[Any]:
-        self._held += messages
-        self._held_steps += 1
-        if not scheduler.is_fully_idle():
-            if self._held_steps < _MAX_HELD_STEPS:
-                time.sleep(_HELD_STEP_S)
-                # An abort may be for a running request or for a held one, so it goes to both.
-                return [each for each in messages if type(each).__name__ == "AbortReq"]
-            logging.getLogger("orbitkv").warning(
-                "SGLang has not become idle within %d steps, so it may refuse to flush its cache",
-                _MAX_HELD_STEPS,
-            )
-        released, self._held = self._held, []
-        return released
+        self._reader.read(messages)
+        result = None
+        for ready in self._held.release(scheduler, messages):
+            result = original(scheduler, ready, *others, **kwargs)
+        return result
 
 
 INPUTS = Inputs()

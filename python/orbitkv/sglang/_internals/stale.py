@@ -18,6 +18,7 @@ from sglang.srt.managers.scheduler_components.request_list import ListKind
 
 from .._weights import WEIGHTS
 from . import linking, resave, transfers
+from .holding import cancel_loads
 
 if TYPE_CHECKING:
     from sglang.srt.managers.req import Req
@@ -73,7 +74,7 @@ class StaleGuard:
         self._updates += 1
         self._is_hiding = True
         clear_mm_embedding_cache()
-        transfers.cancel_loads(scheduler)
+        cancel_loads(scheduler)
         for request in scheduler.waiting_queue:
             self._mark(request)
             _end_lookups(scheduler.tree_cache, request)

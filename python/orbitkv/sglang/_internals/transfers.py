@@ -14,9 +14,9 @@ import time
 from typing import TYPE_CHECKING
 
 from sglang.srt.managers.scheduler_components.request_list import PD_KINDS, ListKind
-from sglang.srt.mem_cache.base_prefix_cache import CacheRequestOutcome
 
 from . import linking, resave
+from .holding import cancel_loads
 
 if TYPE_CHECKING:
     from sglang.srt.managers.scheduler import Scheduler
@@ -42,13 +42,6 @@ def end_transfers(scheduler: Scheduler) -> None:
         "the manager, and call /flush_cache)",
         _POLLS * _POLL_S,
     )
-
-
-def cancel_loads(scheduler: Scheduler) -> None:
-    """Of the queued requests. Even a complete load holds its memory until the request runs."""
-    for request in scheduler.waiting_queue:
-        scheduler.tree_cache.finish(request.cache_request_handle, CacheRequestOutcome.ABORT)
-        request.advance_cache_request_handle()
 
 
 def look_up_again(scheduler: Scheduler) -> None:
