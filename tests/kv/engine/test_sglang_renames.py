@@ -28,6 +28,7 @@ def site(sglang_launcher, tmp_path_factory):
         )
         server = Server(sglang_launcher, kv, ADMIN)
         before = server.generate(PROMPT, 1)
+        server.flush()  # SGLang counts as busy for a step after its reply.
         server.update(other)
         after = server.generate(PROMPT, 1)
         server.stop()

@@ -1,7 +1,8 @@
 """Delays a message in basic mode while only pending transfers would make SGLang refuse it.
 
 SGLang refuses a flush while a transfer is pending. That includes the flush of a weight update,
-which has already written the weights, and 0.5.20 then crashes. No message waits for a request.
+which has already written the weights, and 0.5.20 then crashes. Running requests delay a message by
+two steps at most.
 
 All ranks take the same steps, because they agree on whether they are idle. Importing this module
 does not import SGLang. A flush that ends the transfers itself would replace it.
@@ -20,6 +21,8 @@ from typing import Any
 _PAUSE, _CONTINUE = "PauseGenerationReqInput", "ContinueGenerationReqInput"
 # Ranks must release a message in the same step, so a count limits the wait, to at least 30 s.
 _MAX_STEPS, _STEP_S = 6000, 0.005
+# SGLang counts as busy for a step or two after it has sent the last reply.
+_GRACE_STEPS = 2
 # What a release that lacks a name raises. SGLang may then refuse a flush in a pause.
 _CHANGED = (AttributeError, ImportError, TypeError)
 
@@ -31,6 +34,7 @@ class HeldMessages:
         self._may_flush = may_flush
         self._queue: collections.deque[object] = collections.deque()
         self._steps = 0  # of the wait for the pending transfers, which all messages share
+        self._grace_steps = 0  # for which the first message has waited
         self._is_paused = False
 
     def release(self, scheduler: Any, messages: list[object]) -> Iterator[list[object]]:
@@ -44,14 +48,21 @@ class HeldMessages:
                 if ready:  # They decide whether it must wait.
                     yield ready
                     ready = []
-                if self._must_wait(scheduler):
+                if self._waits_for_last_batch(scheduler) or self._waits_for_transfers(scheduler):
                     break
             ready.append(self._queue.popleft())
+            self._grace_steps = 0
             if (kind := type(ready[-1]).__name__) in (_PAUSE, _CONTINUE):
                 self._is_paused = kind == _PAUSE
         yield ready
 
-    def _must_wait(self, scheduler: Any) -> bool:
+    def _waits_for_last_batch(self, scheduler: Any) -> bool:
+        if self._is_paused or self._grace_steps == _GRACE_STEPS or scheduler.is_fully_idle():
+            return False
+        self._grace_steps += 1
+        return True
+
+    def _waits_for_transfers(self, scheduler: Any) -> bool:
         if self._is_paused and self._steps == 0:
             with contextlib.suppress(*_CHANGED):
                 cancel_loads(scheduler)
