@@ -330,6 +330,8 @@ def test_rapid_reset(new_node):
     with Siege(n, connections=2) as s:
         with Peer(n.grpc_port) as p:
             p.flood(out, read=True)
+            # The kernel may have taken all of it, and a close would discard what the node has not read.
+            s.wait_counted("ocache_rpc_rapid_reset_closed_total", 1)
         with Peer(n.grpc_port) as p:
             p.send(out[:300 * KIB])
             assert p.closed() == ENHANCE_YOUR_CALM
