@@ -127,7 +127,7 @@ def test_a_load_puts_each_key_into_its_own_block(prompt_of, second, tokens, expe
     load = module("_scheduler.loads")._transfer(prompt_of(FULL, second), TABLES, tokens)
     wanted = [(n, [*map(key_at, ends.values())], [*ends]) for n, ends in enumerate(expected)]
     assert list(load.parts()) == wanted
-    assert load.adapter == (7, b"adapter", False)
+    assert load.adapter == (7, b"adapter")
 
 
 @pytest.mark.parametrize(
