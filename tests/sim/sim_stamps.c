@@ -95,6 +95,7 @@ void sim_stamps_appended(struct sim *s, struct writer *w) {
             check_admission(s, w, i);
             w->keys[i]->writes[w->index[i]].nothing = o->seq == 0;
         }
+        w->seqs[i] = o->seq;
         ks->last_seq = o->seq != 0 ? o->seq : ks->last_seq;
         if (o->seq == 0 || o->is_delete) {
             continue;
@@ -122,10 +123,14 @@ void sim_stamps_published(struct sim *s, const struct writer *w, size_t i) {
         ks->acked = written(s, o);
         ks->acked.at_ns = w->appended_ns;
     }
-    /* A deletion whose sync has failed may have taken effect, and removed the stamp. */
+    /* A deletion whose sync has failed may have taken effect, and removed the stamp. That includes
+     * the stamp of an earlier write that is still in flight. */
     if (o->is_delete && o->result == OC_E_UNAVAILABLE &&
         oc_objects_peek(s->store, o->key, &obj) != 0) {
         ks->acked.stamp = 0;
+        if (w->seqs[i] > ks->acked.seq) {
+            ks->acked = (struct stamp_write){.seq = w->seqs[i], .kind = OC_OBJECT_VALUE};
+        }
     }
     if (o->superseded && oc_objects_peek(s->store, o->key, &obj) == 0 && obj.version < o->stamp) {
         model_fault(&s->model, "key %td: superseded, but an older stamp is read",

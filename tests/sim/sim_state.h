@@ -37,6 +37,7 @@ struct writer {
     size_t index[BATCH_WRITES]; /* among the key's writes */
     uint8_t *values[BATCH_WRITES];
     bool may_miss[BATCH_WRITES]; /* nothing to delete would have been a right answer */
+    uint64_t seqs[BATCH_WRITES]; /* as appended; a write that fails loses its own */
     size_t count;
     bool appended;
     uint64_t appended_ns;
