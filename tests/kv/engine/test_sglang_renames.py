@@ -51,8 +51,7 @@ def test_it_hits_or_says_why_not(sglang_launcher, site, name):
         server.generate(PROMPT, 1)
         server.flush()
         again = server.generate(PROMPT, 1)
-        if name in NEEDED:
-            server.flush()  # With any backend, SGLang refuses an update's flush during a save.
+        server.flush()  # SGLang refuses an update's flush during a save, or just after a reply.
         server.update(other)
         assert again.matches(before) and server.generate(PROMPT, 1).matches(after)
     finally:

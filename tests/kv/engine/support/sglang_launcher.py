@@ -181,7 +181,7 @@ def update_from_a_folder(updater, request):
 
 
 def install_gates():
-    from orbitkv.sglang import OrbitKVLinker, OrbitKVStorage
+    from orbitkv.sglang import OrbitKVStorage
     from orbitkv.sglang._exact import ExactPool
 
     if path := os.environ.get("CHECK_GATE"):
@@ -193,6 +193,8 @@ def install_gates():
     if path := os.environ.get("PARENT_LOG"):
         log_parents(path, ExactPool)
     if path := os.environ.get("SKIPPED_POOL"):
+        from orbitkv.sglang import OrbitKVLinker  # It is missing if SGLang lacks its base.
+
         skip_loads(path, OrbitKVLinker)
     if path := os.environ.get("ZEROED_POOL"):
         zero_loads(path, OrbitKVStorage)
