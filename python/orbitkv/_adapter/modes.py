@@ -25,6 +25,6 @@ class Mode(enum.Enum):
 
 def is_unset(value: object, default: object) -> bool:
     """Basic mode caches a request only if this holds for each field that it does not know."""
-    if default is None:  # An engine may replace that with an empty list.
+    if default is None:  # An engine may normalize None to an empty list.
         return value is None or (isinstance(value, list) and not value)
     return type(value) is type(default) and value == default

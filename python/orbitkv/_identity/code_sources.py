@@ -160,7 +160,7 @@ class Sources:
 
 
 def _roots_of(package: str) -> list[str]:
-    """An editable install of setuptools adds a placeholder to the path of a namespace package."""
+    """Its folders. An editable install of setuptools also lists a path hook, which is no folder."""
     spec = spec_of(package)
     roots = spec.submodule_search_locations if spec else None
     return [root for root in roots or () if not root.endswith(".__path_hook__")]

@@ -74,7 +74,7 @@ class BasicEngine:
             elif type(message).__name__ == messages.FLUSH:
                 self._verify_weights()
         with self._off_on_failure():
-            if self.is_on and self._weights.have_signs():
+            if self.is_on and self._weights.seem_changed():
                 raise Error("the weights have changed")
 
     def may_flush(self, message: object) -> bool:

@@ -17,8 +17,8 @@ class Weights:
         self.checksum = checksum(self.models).hex()
         self._snapshot, self._timer = Snapshot(self.models, []), SampleTimer()
 
-    def have_signs(self) -> bool:
-        """Call it in each step. A later release might update them by another way."""
+    def seem_changed(self) -> bool:
+        """It compares samples. Call it in each step, in case a release updates them unannounced."""
         if not self._timer.is_due():
             return False
         with self._timer.sampling():

@@ -204,11 +204,11 @@ def check_engines():
         importlib.import_module("motor")
         assert describe_engine("motor", "1") == plain
 
-    def namespace_package(*placeholders):
+    def namespace_package(*extra_paths):
         with on_path(engine | {"tuning/patches.py": ""}) as folder:
             importlib.import_module("motor")
             spec = importlib.import_module("tuning").__spec__
-            spec.submodule_search_locations = [str(folder / "tuning"), *placeholders]
+            spec.submodule_search_locations = [str(folder / "tuning"), *extra_paths]
             return describe_engine("motor", "1", ["tuning.patches:register"])
 
     assert namespace_package("__editable__.tuning-1.0.finder.__path_hook__") == namespace_package()
