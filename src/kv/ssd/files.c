@@ -441,8 +441,11 @@ int oc_kv_files_clean(struct oc_kv_files *f, const struct oc_kv_cleaning *c) {
 static int append_blocks(struct oc_kv_files *f, const struct oc_kv_write *w, uint8_t *pool,
                          int flags, struct oc_kv_ring **ring) {
     OC_CLEANUP(close_file) int fd = open_blocks(f, w->segment_id, flags);
-    struct oc_kv_io io = {
-        .fd = fd, .write = true, .count = w->count, .shared_progress = &f->progress};
+    struct oc_kv_io io = {.fd = fd,
+                          .write = true,
+                          .count = w->count,
+                          .shared_progress = &f->progress,
+                          .depth = &f->write_depth};
 
     /* Direct writes that extend a file would run one at a time. */
     if (fd < 0 || (fallocate(fd, 0, (off_t)w->data_offset, (off_t)w->data_bytes) != 0 &&

@@ -22,6 +22,7 @@ struct oc_kv_files {
     int errnum;                /* why the directory cannot be used, or 0 */
     bool has_state;            /* at start */
     struct oc_kv_store_clock last_clock; /* likewise */
+    _Atomic unsigned write_depth;        /* requests that may be under way; the owner sets it */
 };
 
 /* Creates the directory if only its last part is missing, locks it, and merges its state into

@@ -7,6 +7,8 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "base/minmax.h"
+
 /* A run of blocks that lie one after another in the file, or a part of one large block. */
 struct io_request {
     size_t first, count; /* count 0: the request is not in use */
@@ -148,7 +150,10 @@ static bool run_on_ring(struct oc_kv_ring *ring, struct io_cursor *c) {
         struct io_uring_cqe *cqe;
 
         if (works) {
-            for (struct io_request *rq = requests; busy < depth && has_more(c); rq++) {
+            size_t allowed = c->io->depth != NULL ? oc_min(depth, *c->io->depth) : depth;
+
+            OC_CHECK(allowed > 0);
+            for (struct io_request *rq = requests; busy < allowed && has_more(c); rq++) {
                 if (rq->count == 0) {
                     next_request(c, rq);
                     prepare(ring, c->io, rq);

@@ -29,6 +29,9 @@ struct oc_kv_io {
     uint64_t offsets[OC_KV_BATCH_BLOCKS];
     /* Both count the requests that have ended, and any thread may read them. */
     _Atomic uint64_t progress, *shared_progress;
+    /* Of requests under way, if that is less than the ring's. Any thread may change it. May be
+     * NULL. */
+    const _Atomic unsigned *depth;
     /* Called for each block that has been read, while others are under way. May be NULL. */
     void (*arrived)(struct oc_kv_io *io, size_t index);
     int errors[OC_KV_BATCH_BLOCKS]; /* the result: 0 or an errno; ENODATA past the end of the file

@@ -12,6 +12,7 @@ struct oc_kv_reader {
     struct oc_kv_path *path;
     struct oc_kv_ring *ring;
     struct oc_kv_ssd_batch *batch;
+    bool verifies; /* the disk has done its part */
     uint64_t start_ns;
     /* Ticks of the watchdog since the directory, and since this batch, last made progress. */
     unsigned ticks, own_ticks;
@@ -49,7 +50,8 @@ struct oc_kv_path {
         *threads; /* one for each reader, one for the writes, and one for the cleanings */
 
     struct oc_kv_reader *readers;
-    unsigned reader_count;
+    unsigned reader_count, read_slots;           /* only so many readers use the disk at a time */
+    uint64_t read_ns;                            /* when one last did */
     uint64_t read_batch_bytes, read_batch_limit; /* the first follows the disk's speed */
     struct oc_list batches; /* that wait for a reader; at most one of each series */
     uint64_t progress;      /* of the files, at the last tick of the watchdog */
@@ -58,6 +60,7 @@ struct oc_kv_path {
     uint64_t probe_ns;       /* when to look at the free space again */
     uint64_t models_ns;      /* from when new labels are saved, even if no write needs them */
     uint64_t check_ns;       /* when to look for the state file, if no write does so earlier */
+    uint64_t batch_ns;       /* of an ordinary batch, at the rate of the last write */
     bool writing;
     int write_errno;    /* of the last failed write; 0 once blocks have been written again */
     uint64_t resume_ns; /* after a failure */
@@ -122,6 +125,8 @@ void oc_kv_path_count_fallbacks(const struct oc_kv_path *p, const struct oc_kv_r
 /* ---- read.c ---- */
 bool oc_kv_ssd_read(struct oc_kv_tier *tier, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
                     uint64_t max_blocks, struct oc_kv_tier_waiter *w);
+/* How many of its readers use the disk. */
+unsigned oc_kv_path_reads(const struct oc_kv_path *p);
 void oc_kv_ssd_on_watchdog(struct oc_timer *timer);
 /* Ends the runs that need this directory, and drops the batches that no reader has. */
 void oc_kv_path_give_up(struct oc_kv_path *p);

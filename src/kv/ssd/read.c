@@ -3,7 +3,10 @@
  *
  * A series is one run, or the runs of a restore that a peer asks for in several requests. The
  * series take turns at each directory, one batch at a time. A run wakes its waiters whenever its
- * first batch ends, so a prefix grows in small steps. */
+ * first batch ends, so a prefix grows in small steps.
+ *
+ * A batch is verified as its blocks arrive, unless others wait behind it. Then it first gives its
+ * turn at the disk to the next, because some disks complete all requests at once. */
 #include <stdlib.h>
 
 #include "base/log.h"
@@ -36,6 +39,7 @@ struct oc_kv_ssd_batch {
     struct oc_kv_path *path;
     uint64_t segment_id;
     struct oc_list followers; /* while it is queued: the later batches of its series there */
+    bool is_verified_later;
     struct oc_kv_io io;
     struct read_item {
         struct oc_kv_arrival *arrival;
@@ -46,9 +50,9 @@ struct oc_kv_ssd_batch {
 
 /* ---- on I/O threads ---- */
 
-static void verify(struct oc_kv_io *io, size_t index) {
-    struct read_item *item = &OC_CONTAINER(io, struct oc_kv_ssd_batch, io)->items[index];
-    const uint8_t *bytes = io->memory[index].iov_base;
+static void verify(struct oc_kv_ssd_batch *batch, size_t index) {
+    struct read_item *item = &batch->items[index];
+    const uint8_t *bytes = batch->io.memory[index].iov_base;
     struct oc_kv_block *b = item->arrival->block;
     const uint64_t *offsets = b->ns->slot_offsets;
 
@@ -56,6 +60,24 @@ static void verify(struct oc_kv_io *io, size_t index) {
         oc_kv_block_set_crc(b, i, oc_crc32c(0, bytes + offsets[i], offsets[i + 1] - offsets[i]));
     }
     item->verified = oc_kv_block_checksum(b) == item->checksum;
+}
+
+static void on_arrived(struct oc_kv_io *io, size_t index) {
+    struct oc_kv_ssd_batch *batch = OC_CONTAINER(io, struct oc_kv_ssd_batch, io);
+
+    if (!batch->is_verified_later) {
+        verify(batch, index);
+    }
+}
+
+static void verify_batch(struct oc_job *job) {
+    struct oc_kv_ssd_batch *batch = OC_CONTAINER(job, struct oc_kv_reader, job)->batch;
+
+    for (size_t i = 0; i < batch->io.count; i++) {
+        if (batch->io.errors[i] == 0) {
+            verify(batch, i);
+        }
+    }
 }
 
 static void run_batch(struct oc_job *job) {
@@ -213,15 +235,35 @@ static struct oc_kv_ssd_batch *dequeue(struct oc_kv_path *p) {
     return batch;
 }
 
+static bool uses_disk(const struct oc_kv_reader *r) {
+    return r->batch != NULL && !r->verifies;
+}
+
+unsigned oc_kv_path_reads(const struct oc_kv_path *p) {
+    unsigned count = 0;
+
+    for (unsigned i = 0; i < p->reader_count; i++) {
+        if (uses_disk(&p->readers[i])) {
+            count++;
+        }
+    }
+    return count;
+}
+
 static void dispatch(struct oc_kv_path *p) {
     struct oc_kv_ssd *ssd = p->ssd;
     uint64_t tick_ms = (ssd->cfg.read_timeout_ms + TICKS_MAX - 1) / TICKS_MAX;
+    unsigned reads = oc_kv_path_reads(p);
 
+    atomic_store(&p->files.write_depth, ssd->cfg.write_depth); /* a burst gives way at once */
     for (unsigned i = 0; i < p->reader_count && !oc_list_empty(&p->batches); i++) {
         struct oc_kv_reader *r = &p->readers[i];
 
-        if (r->batch == NULL) {
+        if (r->batch == NULL && reads < p->read_slots) {
+            reads++;
             r->batch = dequeue(p);
+            r->batch->is_verified_later =
+                p->reader_count > p->read_slots && !oc_list_empty(&p->batches);
             r->progress = 0;
             r->start_ns = oc_loop_now(ssd->loop).mono_ns;
             r->job = (struct oc_job){.run = run_batch, .done = on_batch_read};
@@ -251,21 +293,36 @@ static void adapt_batches(struct oc_kv_path *p, const struct oc_kv_io *io, uint6
     }
 }
 
-static void on_batch_read(struct oc_job *job) {
+static void on_batch_verified(struct oc_job *job) {
     struct oc_kv_reader *r = OC_CONTAINER(job, struct oc_kv_reader, job);
     struct oc_kv_ssd_batch *batch = OC_TAKE(r->batch);
     struct oc_kv_path *p = r->path;
-    uint64_t took_ns = oc_mono_ns() - r->start_ns;
 
-    oc_kv_path_count_fallbacks(p, r->ring);
-    oc_kv_observe(p->ssd->metrics, OC_KV_S_READ_TIME, 0, took_ns);
-    adapt_batches(p, &batch->io, took_ns);
-    r->ticks = r->own_ticks = 0;
-    p->volume.stalled = has_stalled_reader(p);
+    r->verifies = false;
+    oc_kv_observe(p->ssd->metrics, OC_KV_S_READ_TIME, 0, oc_mono_ns() - r->start_ns);
     dispatch(p);
     end_batch(batch, true);
     if (p->ssd->stopped != NULL) {
         oc_kv_ssd_wake(p->ssd);
+    }
+}
+
+static void on_batch_read(struct oc_job *job) {
+    struct oc_kv_reader *r = OC_CONTAINER(job, struct oc_kv_reader, job);
+    struct oc_kv_path *p = r->path;
+
+    p->read_ns = oc_mono_ns();
+    oc_kv_path_count_fallbacks(p, r->ring);
+    adapt_batches(p, &r->batch->io, p->read_ns - r->start_ns);
+    r->ticks = r->own_ticks = 0;
+    p->volume.stalled = has_stalled_reader(p);
+    if (r->batch->is_verified_later) {
+        r->verifies = true;
+        dispatch(p);
+        r->job = (struct oc_job){.run = verify_batch, .done = on_batch_verified};
+        OC_CHECK(oc_movers_submit(p->threads, p->ssd->loop, &r->job) == 0);
+    } else {
+        on_batch_verified(job);
     }
 }
 
@@ -302,7 +359,7 @@ static void count_ticks(struct oc_kv_path *p) {
     p->progress = progress;
     for (struct oc_kv_reader *r = p->readers; r < p->readers + p->reader_count; r++) {
         uint64_t own = r->batch != NULL ? atomic_load(&r->batch->io.progress) : 0;
-        bool waits = r->batch != NULL && own == r->progress;
+        bool waits = uses_disk(r) && own == r->progress;
 
         r->progress = own;
         if (!waits || works) {
@@ -409,7 +466,7 @@ static bool add_read(struct read_run *run, struct oc_kv_arrival *a, struct oc_kv
         *batch = (struct oc_kv_ssd_batch){.run = run,
                                           .path = p,
                                           .segment_id = oc_kv_entry_segment(e)->id,
-                                          .io = {.arrived = verify}};
+                                          .io = {.arrived = on_arrived}};
         oc_list_push_back(&run->batches, &batch->run_link);
         enqueue(batch);
     }

@@ -86,6 +86,10 @@ static void give_space_back(struct oc_kv_path *p) {
 
 /* ---- writes ---- */
 
+static uint64_t pinned_bytes_max(const struct oc_kv_ssd *ssd) {
+    return oc_kv_store_capacity(ssd->store) / POOL_PART / ssd->cfg.path_count;
+}
+
 /* NULL without memory. It is kept, because glibc seldom reuses a freed block for another aligned
  * one: with a buffer for each move, the heap of every I/O thread would keep growing. */
 static uint8_t *move_buffer(struct oc_kv_path *p, size_t bytes) {
@@ -210,6 +214,8 @@ static void on_written(struct oc_job *job) {
         p->write_errno = 0;
         oc_kv_path_count_fallbacks(p, p->ring);
         oc_kv_observe(ssd->metrics, OC_KV_S_WRITE_TIME, 0, now_ns - p->start_ns);
+        p->batch_ns = (now_ns - p->start_ns) / (p->write.data_bytes / OC_KV_PAGE_BYTES) *
+                      (ssd->cfg.write_batch_bytes / OC_KV_PAGE_BYTES);
     }
     if (p->write.count > 0 && p->error == 0 && p->write.from == NULL) {
         oc_kv_count(ssd->metrics, OC_KV_S_WRITE_BYTES, 0,
@@ -263,10 +269,21 @@ static void plan_clock(struct oc_kv_path *p) {
     }
 }
 
+static void plan_burst(struct oc_kv_path *p, uint64_t now_ns) {
+    const struct oc_kv_ssd_config *cfg = &p->ssd->cfg;
+    uint64_t since_read_ns = oc_kv_path_reads(p) > 0 ? 0 : oc_excess(now_ns, p->read_ns);
+    unsigned factor = oc_kv_write_may_burst(since_read_ns, p->batch_ns) ? OC_KV_BURST_FACTOR : 1;
+
+    p->volume.burst_bytes = oc_excess(
+        oc_min(factor * cfg->write_batch_bytes, pinned_bytes_max(p->ssd)), cfg->write_batch_bytes);
+    atomic_store(&p->files.write_depth, factor * cfg->write_depth);
+}
+
 static void start_write(struct oc_kv_path *p, uint64_t now_ns) {
     struct oc_kv_store *store = p->ssd->store;
 
     oc_kv_path_clean(p);
+    plan_burst(p, now_ns);
     bool planned =
         oc_kv_write_plan(&p->ssd->index, &p->volume, p->ssd->cfg.write_batch_bytes, &p->write);
 
@@ -389,7 +406,8 @@ static const struct oc_kv_tier_ops ops = {.source = OC_KV_FROM_SSD,
 static int open_readers(struct oc_kv_path *p, struct oc_error *err) {
     const struct oc_kv_ssd_config *cfg = &p->ssd->cfg;
 
-    if (cfg->backend != OC_KV_SSD_THREADS && (p->ring = oc_kv_ring_new(cfg->write_depth)) == NULL) {
+    if (cfg->backend != OC_KV_SSD_THREADS &&
+        (p->ring = oc_kv_ring_new(OC_KV_BURST_FACTOR * cfg->write_depth)) == NULL) {
         if (cfg->backend == OC_KV_SSD_URING) {
             return oc_error_errno(err, errno, "--ssd-backend uring: cannot use io_uring");
         }
@@ -399,8 +417,13 @@ static int open_readers(struct oc_kv_path *p, struct oc_error *err) {
     /* Without a ring, each reader has one request under way. */
     p->read_batch_limit = p->ring != NULL ? READ_BATCH_BYTES : OC_KV_REQUEST_BYTES;
     p->read_batch_bytes = oc_min(p->read_batch_limit, READ_BATCH_BYTES / 4);
-    unsigned count = p->ring != NULL || cfg->read_depth < cfg->read_batches ? cfg->read_batches
-                                                                            : cfg->read_depth;
+    unsigned count;
+    if (p->ring != NULL) {
+        p->read_slots = cfg->read_batches;
+        count = 2 * p->read_slots; /* the others verify */
+    } else {
+        count = p->read_slots = (unsigned)oc_max(cfg->read_batches, cfg->read_depth);
+    }
     if ((p->readers = calloc(count, sizeof *p->readers)) == NULL) {
         return oc_error_set(err, OC_E_EXHAUSTED, "out of memory");
     }
@@ -465,14 +488,14 @@ int oc_kv_ssd_open(struct oc_kv_ssd *ssd, const struct oc_kv_ssd_config *cfg,
         struct oc_kv_path *p = &ssd->paths[ssd->path_count++];
 
         p->ssd = ssd;
+        p->batch_ns = UINT64_MAX;
         oc_list_init(&p->batches);
         p->capacity_bytes = cfg->capacity_bytes / count;
         oc_kv_volume_init(&ssd->index, &p->volume, p->capacity_bytes);
         p->files.has_times = oc_kv_store_max_age_s(store) > 0;
         p->files.free_percent = cfg->free_percent;
         r = open_path(p, cfg->paths[i], err);
-        ssd->cfg.write_batch_bytes =
-            oc_min(cfg->write_batch_bytes, oc_kv_store_capacity(store) / POOL_PART / count);
+        ssd->cfg.write_batch_bytes = oc_min(cfg->write_batch_bytes, pinned_bytes_max(ssd));
     }
     oc_kv_store_apply_epochs(store); /* which has each directory save the merged state */
     return r != 0 ? r : oc_kv_paths_recover(ssd, err);

@@ -438,6 +438,22 @@ def test_a_corrupt_block_is_a_miss_and_can_be_saved_again(kv, disk, backend, dam
     assert restored(model(manager.start()), keys) == data
 
 
+@pytest.mark.parametrize(
+    ("damage", "reason"), [(flip, "checksum"), (os.truncate, "io_error")], ids=["flip", "truncate"]
+)
+def test_a_batch_that_others_wait_behind_is_verified_too(kv, disk, faults, damage, reason):
+    manager = kv.manager(*ssd(disk, capacity="16gb"), "--pool-size=128mb", env=faults.env)
+    blocks = model(manager, MIB)
+    keys, data = saved(blocks, 64)
+    empty_pool(manager)
+    (segment,) = disk.glob("*.blocks")
+    damage(segment, 13 * MIB + 7)
+    faults.on("slow")  # All batches are queued before the first one ends.
+    assert restored(blocks, keys) == data[: 13 * MIB]
+    assert manager.metric("orbitkv_ssd_misses_total", reason=reason) == 1
+    wait_idle(manager)
+
+
 def test_files_that_swap_their_contents_give_no_wrong_block(kv, disk):
     manager = kv.manager(*ssd(disk))
     keys, _ = on_ssd_only(manager, 4)

@@ -281,6 +281,30 @@ static void test_namespaces_on_ssd_leave_room_for_new_ones(void **state) {
     assert_int_equal(world.ns->ssd_blocks, 2048);
 }
 
+static void test_only_a_fast_disk_that_nobody_reads_takes_bursts(void **state) {
+    struct oc_kv_volume *v = &world.volumes[0];
+    struct oc_kv_write w;
+
+    (void)state;
+    assert_true(oc_kv_write_may_burst(OC_NS_PER_S, 12 * OC_NS_PER_MS));
+    assert_false(oc_kv_write_may_burst(OC_NS_PER_S - 1, OC_NS_PER_MS));
+    assert_false(oc_kv_write_may_burst(UINT64_MAX, 13 * OC_NS_PER_MS));
+    assert_false(oc_kv_write_may_burst(UINT64_MAX, UINT64_MAX));
+
+    v->capacity = 4096 * PAGE;
+    for (uint32_t i = 0; i < 6; i++) {
+        put(world.ns, i, 0, false);
+    }
+    v->burst_bytes = 6 * PAGE; /* a block has two */
+    assert_true(oc_kv_write_plan(&world.ssd, v, 2 * PAGE, &w));
+    assert_int_equal(w.count, 4);
+    oc_kv_write_commit(&world.ssd, &w, true);
+    v->burst_bytes = 0;
+    assert_true(oc_kv_write_plan(&world.ssd, v, 2 * PAGE, &w));
+    assert_int_equal(w.count, 1);
+    oc_kv_write_commit(&world.ssd, &w, true);
+}
+
 /* Small blocks of many slots, written one by one, have more index than data. */
 static void test_no_index_outgrows_what_a_start_reads(void **state) {
     static uint64_t slots[OC_KV_FRAME_SLOTS_MAX];
@@ -462,6 +486,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         TEST(test_random_operations_match_the_records),
         TEST(test_namespaces_on_ssd_leave_room_for_new_ones),
+        TEST(test_only_a_fast_disk_that_nobody_reads_takes_bursts),
         TEST(test_no_index_outgrows_what_a_start_reads),
         TEST(test_more_empty_segments_than_one_write_retires_all_go),
         TEST(test_a_block_that_began_before_a_drop_is_not_sealed),

@@ -38,9 +38,10 @@ struct oc_kv_volume {
     struct oc_list cleanings;        /* the segments that are due for one; see clean.h */
     uint64_t cleaning_count;
     uint64_t next_id;
-    bool busy;    /* between a plan with blocks and its commit */
-    bool stalled; /* set by the driver: its blocks count as absent */
-    bool paused;  /* set by the driver: it takes no writes */
+    uint64_t burst_bytes; /* set by the driver: a step may take this much more of new blocks */
+    bool busy;            /* between a plan with blocks and its commit */
+    bool stalled;         /* set by the driver: its blocks count as absent */
+    bool paused;          /* set by the driver: it takes no writes */
 };
 
 struct oc_kv_segment {
@@ -138,6 +139,11 @@ struct oc_kv_write {
     uint8_t times[OC_KV_BATCH_BLOCKS][sizeof(uint32_t)];
     uint8_t frame[OC_KV_FRAME_BYTES_MAX]; /* `index_bytes` of it */
 };
+
+/* A fast disk that nobody reads takes writes in bursts: batches that are this many times as large
+ * and as deep. `batch_ns` is what an ordinary batch takes at the rate of the last write. */
+#define OC_KV_BURST_FACTOR 4u
+bool oc_kv_write_may_burst(uint64_t since_read_ns, uint64_t batch_ns);
 
 /* Plans the next step, with at most `max_bytes` or else one block; 0 takes none. False if there is
  * nothing to do; it calls `on_work` if it has more to plan. The previous step must have been

@@ -3,9 +3,12 @@
  * take its children at once. */
 #include "core/kv/ssd/format.h"
 
+#include "base/clock.h"
 #include "base/minmax.h"
 
-#define STEP_BLOCKS 4096u /* that one call skips or reorders */
+#define STEP_BLOCKS 4096u               /* that one call skips or reorders */
+#define QUIET_NS    OC_NS_PER_S         /* without a read, before a burst */
+#define BURST_NS    (50 * OC_NS_PER_MS) /* that a burst may be expected to take */
 
 static struct oc_kv_block *first_queued(const struct oc_kv_ssd_index *x) {
     return OC_CONTAINER(x->queue.next, struct oc_kv_block, queue_link);
@@ -299,12 +302,18 @@ static bool append(struct oc_kv_ssd_index *x, struct oc_kv_volume *v, struct oc_
     return true;
 }
 
+/* A read that ends a quiet time waits for the requests under way, and a drop or a stop for the
+ * whole batch. On a slow disk both would show. */
+bool oc_kv_write_may_burst(uint64_t since_read_ns, uint64_t batch_ns) {
+    return since_read_ns >= QUIET_NS && batch_ns <= BURST_NS / OC_KV_BURST_FACTOR;
+}
+
 bool oc_kv_write_plan(struct oc_kv_ssd_index *x, struct oc_kv_volume *v, uint64_t max_bytes,
                       struct oc_kv_write *ret) {
     memset(ret, 0, offsetof(struct oc_kv_write, sources));
     ret->from = NULL;
     if (max_bytes > 0) {
-        choose_blocks(x, v, oc_min(max_bytes, segment_room(v, false)), ret);
+        choose_blocks(x, v, oc_min(max_bytes + v->burst_bytes, segment_room(v, false)), ret);
     }
     encode(x, ret); /* for its size */
     enum oc_kv_space space = oc_kv_volume_reclaim(x, v, ret->data_bytes + ret->index_bytes, ret);
