@@ -48,7 +48,7 @@
       "Concurrent I/O requests per write batch. A request covers up to 1 MiB, or one block.",      \
       .min = 1, .max = 256)                                                                        \
     X(INT64, ssd_read_batches, "ssd-prefetch-queue-depth", "2",                                    \
-      "Concurrent read batches per directory. As many more may be verified.", .min = 1, .max = 64) \
+      "Concurrent read batches per directory, each on its own thread.", .min = 1, .max = 64)       \
     X(INT64, ssd_reads, "ssd-prefetch-inflight", "16", "Concurrent I/O requests per read batch.",  \
       .min = 1, .max = 256)                                                                        \
     X(INT64, ssd_read_timeout_ms, "ssd-read-timeout-ms", "1000",                                   \

@@ -60,7 +60,7 @@ struct oc_kv_path {
     uint64_t probe_ns;       /* when to look at the free space again */
     uint64_t models_ns;      /* from when new labels are saved, even if no write needs them */
     uint64_t check_ns;       /* when to look for the state file, if no write does so earlier */
-    uint64_t batch_ns;       /* of an ordinary batch, at the rate of the last write */
+    uint64_t written_bytes;  /* of new blocks, from the end of their write to the next plan */
     bool writing;
     int write_errno;    /* of the last failed write; 0 once blocks have been written again */
     uint64_t resume_ns; /* after a failure */
@@ -125,8 +125,6 @@ void oc_kv_path_count_fallbacks(const struct oc_kv_path *p, const struct oc_kv_r
 /* ---- read.c ---- */
 bool oc_kv_ssd_read(struct oc_kv_tier *tier, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
                     uint64_t max_blocks, struct oc_kv_tier_waiter *w);
-/* How many of its readers use the disk. */
-unsigned oc_kv_path_reads(const struct oc_kv_path *p);
 void oc_kv_ssd_on_watchdog(struct oc_timer *timer);
 /* Ends the runs that need this directory, and drops the batches that no reader has. */
 void oc_kv_path_give_up(struct oc_kv_path *p);

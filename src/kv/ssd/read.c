@@ -239,7 +239,7 @@ static bool uses_disk(const struct oc_kv_reader *r) {
     return r->batch != NULL && !r->verifies;
 }
 
-unsigned oc_kv_path_reads(const struct oc_kv_path *p) {
+static unsigned count_reads(const struct oc_kv_path *p) {
     unsigned count = 0;
 
     for (unsigned i = 0; i < p->reader_count; i++) {
@@ -253,7 +253,7 @@ unsigned oc_kv_path_reads(const struct oc_kv_path *p) {
 static void dispatch(struct oc_kv_path *p) {
     struct oc_kv_ssd *ssd = p->ssd;
     uint64_t tick_ms = (ssd->cfg.read_timeout_ms + TICKS_MAX - 1) / TICKS_MAX;
-    unsigned reads = oc_kv_path_reads(p);
+    unsigned reads = count_reads(p);
 
     atomic_store(&p->files.write_depth, ssd->cfg.write_depth); /* a burst gives way at once */
     for (unsigned i = 0; i < p->reader_count && !oc_list_empty(&p->batches); i++) {

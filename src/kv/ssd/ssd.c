@@ -14,6 +14,7 @@
 #define STALLED_WRITE_NS   (30 * OC_NS_PER_S)
 #define READ_BATCH_BYTES   (UINT64_C(16) << 20)
 #define CAPACITY_BYTES_MIN (UINT64_C(1) << 20)
+#define SPARE_READERS      2u /* which take over at the disk while others verify */
 /* The clock is saved in each such part of the maximum age, but not more often than this. */
 #define CLOCK_PART  64u
 #define CLOCK_S_MIN 60u
@@ -86,10 +87,6 @@ static void give_space_back(struct oc_kv_path *p) {
 
 /* ---- writes ---- */
 
-static uint64_t pinned_bytes_max(const struct oc_kv_ssd *ssd) {
-    return oc_kv_store_capacity(ssd->store) / POOL_PART / ssd->cfg.path_count;
-}
-
 /* NULL without memory. It is kept, because glibc seldom reuses a freed block for another aligned
  * one: with a buffer for each move, the heap of every I/O thread would keep growing. */
 static uint8_t *move_buffer(struct oc_kv_path *p, size_t bytes) {
@@ -107,7 +104,7 @@ static uint8_t *move_buffer(struct oc_kv_path *p, size_t bytes) {
 static int move_blocks(struct oc_kv_path *p) {
     struct oc_kv_write *w = &p->write;
     uint8_t *buffer = move_buffer(p, w->data_bytes);
-    struct oc_kv_io io = {.count = w->count};
+    struct oc_kv_io io = {.count = w->count, .depth = &p->files.write_depth};
 
     if (buffer == NULL) {
         return ENOMEM;
@@ -214,10 +211,9 @@ static void on_written(struct oc_job *job) {
         p->write_errno = 0;
         oc_kv_path_count_fallbacks(p, p->ring);
         oc_kv_observe(ssd->metrics, OC_KV_S_WRITE_TIME, 0, now_ns - p->start_ns);
-        p->batch_ns = (now_ns - p->start_ns) / (p->write.data_bytes / OC_KV_PAGE_BYTES) *
-                      (ssd->cfg.write_batch_bytes / OC_KV_PAGE_BYTES);
     }
     if (p->write.count > 0 && p->error == 0 && p->write.from == NULL) {
+        p->written_bytes = p->write.data_bytes;
         oc_kv_count(ssd->metrics, OC_KV_S_WRITE_BYTES, 0,
                     (int64_t)(p->write.count * p->write.blocks[0]->ns->block_bytes));
     }
@@ -270,13 +266,19 @@ static void plan_clock(struct oc_kv_path *p) {
 }
 
 static void plan_burst(struct oc_kv_path *p, uint64_t now_ns) {
-    const struct oc_kv_ssd_config *cfg = &p->ssd->cfg;
-    uint64_t since_read_ns = oc_kv_path_reads(p) > 0 ? 0 : oc_excess(now_ns, p->read_ns);
-    unsigned factor = oc_kv_write_may_burst(since_read_ns, p->batch_ns) ? OC_KV_BURST_FACTOR : 1;
+    const struct oc_kv_ssd *ssd = p->ssd;
+    const struct oc_kv_write_pace pace = {
+        .directories = ssd->path_count,
+        .pool_bytes = oc_kv_store_capacity(ssd->store),
+        .batch_bytes = ssd->cfg.write_batch_bytes,
+        .since_read_ns = ssd->reading_blocks > 0 ? 0 : oc_excess(now_ns, p->read_ns),
+        .last_bytes = p->written_bytes,
+        .last_ns = oc_excess(now_ns, p->start_ns)};
+    unsigned factor = oc_kv_write_may_burst(&pace) ? OC_KV_BURST_FACTOR : 1;
 
-    p->volume.burst_bytes = oc_excess(
-        oc_min(factor * cfg->write_batch_bytes, pinned_bytes_max(p->ssd)), cfg->write_batch_bytes);
-    atomic_store(&p->files.write_depth, factor * cfg->write_depth);
+    p->written_bytes = 0;
+    p->volume.burst_bytes = (factor - 1) * ssd->cfg.write_batch_bytes;
+    atomic_store(&p->files.write_depth, factor * ssd->cfg.write_depth);
 }
 
 static void start_write(struct oc_kv_path *p, uint64_t now_ns) {
@@ -420,7 +422,7 @@ static int open_readers(struct oc_kv_path *p, struct oc_error *err) {
     unsigned count;
     if (p->ring != NULL) {
         p->read_slots = cfg->read_batches;
-        count = 2 * p->read_slots; /* the others verify */
+        count = p->read_slots + SPARE_READERS;
     } else {
         count = p->read_slots = (unsigned)oc_max(cfg->read_batches, cfg->read_depth);
     }
@@ -488,14 +490,14 @@ int oc_kv_ssd_open(struct oc_kv_ssd *ssd, const struct oc_kv_ssd_config *cfg,
         struct oc_kv_path *p = &ssd->paths[ssd->path_count++];
 
         p->ssd = ssd;
-        p->batch_ns = UINT64_MAX;
         oc_list_init(&p->batches);
         p->capacity_bytes = cfg->capacity_bytes / count;
         oc_kv_volume_init(&ssd->index, &p->volume, p->capacity_bytes);
         p->files.has_times = oc_kv_store_max_age_s(store) > 0;
         p->files.free_percent = cfg->free_percent;
         r = open_path(p, cfg->paths[i], err);
-        ssd->cfg.write_batch_bytes = oc_min(cfg->write_batch_bytes, pinned_bytes_max(ssd));
+        ssd->cfg.write_batch_bytes =
+            oc_min(cfg->write_batch_bytes, oc_kv_store_capacity(store) / POOL_PART / count);
     }
     oc_kv_store_apply_epochs(store); /* which has each directory save the merged state */
     return r != 0 ? r : oc_kv_paths_recover(ssd, err);

@@ -281,16 +281,34 @@ static void test_namespaces_on_ssd_leave_room_for_new_ones(void **state) {
     assert_int_equal(world.ns->ssd_blocks, 2048);
 }
 
-static void test_only_a_fast_disk_that_nobody_reads_takes_bursts(void **state) {
+static void test_only_a_single_fast_disk_that_nobody_reads_takes_bursts(void **state) {
+    const uint64_t mib = UINT64_C(1) << 20, s = OC_NS_PER_S, ms = OC_NS_PER_MS;
+    const struct {
+        struct oc_kv_write_pace pace;
+        bool bursts;
+    } cases[] = {
+        {{1, 1024 * mib, 8 * mib, s, 8 * mib, 12 * ms}, true},
+        {{1, 1024 * mib, 8 * mib, s, 32 * mib, 50 * ms}, true},
+        {{1, 1024 * mib, 8 * mib, s, 8 * mib, 13 * ms}, false},
+        {{2, 1024 * mib, 8 * mib, s, 8 * mib, ms}, false},
+        {{1, 1023 * mib, 8 * mib, s, 8 * mib, ms}, false},
+        {{1, 1024 * mib, 8 * mib, s - 1, 8 * mib, ms}, false},
+        {{1, 1024 * mib, 8 * mib, s, 0, 0}, false},
+        {{1, 1024 * mib, mib, s, mib, 7 * ms}, false}, /* small batches on a slow disk */
+        {{1, 65536 * mib, 256 * mib, s, 256 * mib, 100 * ms}, false},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < OC_ARRAY_LEN(cases); i++) {
+        assert_int_equal(oc_kv_write_may_burst(&cases[i].pace), cases[i].bursts);
+    }
+}
+
+static void test_a_burst_takes_more_new_blocks(void **state) {
     struct oc_kv_volume *v = &world.volumes[0];
     struct oc_kv_write w;
 
     (void)state;
-    assert_true(oc_kv_write_may_burst(OC_NS_PER_S, 12 * OC_NS_PER_MS));
-    assert_false(oc_kv_write_may_burst(OC_NS_PER_S - 1, OC_NS_PER_MS));
-    assert_false(oc_kv_write_may_burst(UINT64_MAX, 13 * OC_NS_PER_MS));
-    assert_false(oc_kv_write_may_burst(UINT64_MAX, UINT64_MAX));
-
     v->capacity = 4096 * PAGE;
     for (uint32_t i = 0; i < 6; i++) {
         put(world.ns, i, 0, false);
@@ -486,7 +504,8 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         TEST(test_random_operations_match_the_records),
         TEST(test_namespaces_on_ssd_leave_room_for_new_ones),
-        TEST(test_only_a_fast_disk_that_nobody_reads_takes_bursts),
+        cmocka_unit_test(test_only_a_single_fast_disk_that_nobody_reads_takes_bursts),
+        TEST(test_a_burst_takes_more_new_blocks),
         TEST(test_no_index_outgrows_what_a_start_reads),
         TEST(test_more_empty_segments_than_one_write_retires_all_go),
         TEST(test_a_block_that_began_before_a_drop_is_not_sealed),

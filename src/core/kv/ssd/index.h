@@ -140,10 +140,16 @@ struct oc_kv_write {
     uint8_t frame[OC_KV_FRAME_BYTES_MAX]; /* `index_bytes` of it */
 };
 
-/* A fast disk that nobody reads takes writes in bursts: batches that are this many times as large
- * and as deep. `batch_ns` is what an ordinary batch takes at the rate of the last write. */
+/* A fast disk that nobody reads takes a backlog in bursts: batches that are this many times as
+ * large and as deep. */
 #define OC_KV_BURST_FACTOR 4u
-bool oc_kv_write_may_burst(uint64_t since_read_ns, uint64_t batch_ns);
+struct oc_kv_write_pace {
+    size_t directories;
+    uint64_t pool_bytes, batch_bytes; /* as configured */
+    uint64_t since_read_ns;
+    uint64_t last_bytes, last_ns; /* of the step that has just ended; no bytes after a pause */
+};
+bool oc_kv_write_may_burst(const struct oc_kv_write_pace *pace);
 
 /* Plans the next step, with at most `max_bytes` or else one block; 0 takes none. False if there is
  * nothing to do; it calls `on_work` if it has more to plan. The previous step must have been

@@ -6,9 +6,11 @@
 #include "base/clock.h"
 #include "base/minmax.h"
 
-#define STEP_BLOCKS 4096u               /* that one call skips or reorders */
-#define QUIET_NS    OC_NS_PER_S         /* without a read, before a burst */
-#define BURST_NS    (50 * OC_NS_PER_MS) /* that a burst may be expected to take */
+#define STEP_BLOCKS     4096u                /* that one call skips or reorders */
+#define QUIET_NS        OC_NS_PER_S          /* without a read, before a burst */
+#define BURST_NS        (50 * OC_NS_PER_MS)  /* that a burst may be expected to take */
+#define BURST_BYTES_MIN (UINT64_C(32) << 20) /* a smaller one is judged as this large */
+#define BURST_POOL_PART 32u                  /* that it may pin */
 
 static struct oc_kv_block *first_queued(const struct oc_kv_ssd_index *x) {
     return OC_CONTAINER(x->queue.next, struct oc_kv_block, queue_link);
@@ -302,10 +304,18 @@ static bool append(struct oc_kv_ssd_index *x, struct oc_kv_volume *v, struct oc_
     return true;
 }
 
-/* A read that ends a quiet time waits for the requests under way, and a drop or a stop for the
- * whole batch. On a slow disk both would show. */
-bool oc_kv_write_may_burst(uint64_t since_read_ns, uint64_t batch_ns) {
-    return since_read_ns >= QUIET_NS && batch_ns <= BURST_NS / OC_KV_BURST_FACTOR;
+bool oc_kv_write_may_burst(const struct oc_kv_write_pace *pace) {
+    uint64_t bytes = OC_KV_BURST_FACTOR * pace->batch_bytes;
+
+    /* Small batches spread a prompt over several directories, which then read it side by side. */
+    if (pace->directories > 1 || bytes > pace->pool_bytes / BURST_POOL_PART) {
+        return false;
+    }
+    if (pace->since_read_ns < QUIET_NS || pace->last_bytes == 0) {
+        return false;
+    }
+    /* The next read waits for the requests under way, and a drop or a stop for the whole batch. */
+    return pace->last_ns <= BURST_NS * pace->last_bytes / oc_max(bytes, BURST_BYTES_MIN);
 }
 
 bool oc_kv_write_plan(struct oc_kv_ssd_index *x, struct oc_kv_volume *v, uint64_t max_bytes,
