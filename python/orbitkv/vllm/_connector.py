@@ -10,15 +10,13 @@ from typing import TYPE_CHECKING, Any
 
 from vllm.distributed.kv_transfer import get_kv_transfer_group
 from vllm.distributed.kv_transfer.kv_connector.v1.base import (
-    KVConnectorBase_V1,
     KVConnectorTransferResults,
-    SupportsHMA,
 )
 from vllm.logger import init_logger
 from vllm.v1.metrics.cache_hit_source import CacheHitSource
 
 from .. import Cache, Source
-from .._adapter.modes import Mode
+from .._adapter.modes import LOSSES, Mode
 from .._adapter.reasons import Reason
 from .._client.errors import RateLimitedLog
 from .._identity.model import digest
@@ -26,10 +24,10 @@ from .._identity.weights import UnseenEngine, Weights
 from .._portable.format import ENGINES, EXACT, SHARE
 from ._basic import off
 from ._common.adapters import LoadedAdapters
-from ._common.client_inputs import clean_request, is_transfer_of_another_connector
+from ._common.client_inputs import is_transfer_of_another_connector
 from ._common.messages import Geometry, Plan, Rank, RankId, Report
-from ._common.metrics import Prometheus, Recorder, Stats
 from ._common.options import refuse
+from ._common.recorder import DECLINED, LOSS, MODE
 from ._common.rules import Rules
 from ._internals import features, frontend, names, release
 from ._internals.allocator import HostAllocator
@@ -70,15 +68,15 @@ if TYPE_CHECKING:
     from vllm.distributed.kv_transfer.kv_connector.v1.base import (
         KVConnectorHandshakeMetadata,
         KVConnectorMetadata,
-        KVConnectorRole,
     )
     from vllm.forward_context import ForwardContext
     from vllm.v1.attention.backend import AttentionMetadata
     from vllm.v1.core.kv_cache_manager import KVCacheBlocks, KVCacheManager
     from vllm.v1.core.sched.output import SchedulerOutput
-    from vllm.v1.kv_cache_interface import KVCacheConfig
     from vllm.v1.outputs import KVConnectorOutput
     from vllm.v1.request import Request
+
+    from ._common.metrics import Stats
 
 # vLLM's handlers print only the loggers below its own.
 _logger = init_logger("vllm.orbitkv")
@@ -179,9 +177,11 @@ def _drop_in_worker(_worker: object, place: int, plan: Plan) -> str | None:
     return worker.drop(plan)
 
 
-class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
+class OrbitKVConnector(off.AnyMode):
     """vLLM makes one for its scheduler and one for each worker."""
 
+    check_engine = staticmethod(frontend.check_engine)
+    supports_transfer_polling = True
     _scheduler: Scheduler
     _worker: Worker
     _step_watch: StepWatch
@@ -193,43 +193,29 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         register(cls)
         frontend.close_inputs()
 
-    def __init__(
-        self, vllm_config: VllmConfig, role: KVConnectorRole, kv_cache_config: KVCacheConfig
-    ) -> None:
-        super().__init__(vllm_config, role, kv_cache_config)
-        assert vllm_config.kv_transfer_config is not None
-        self._config, self._cache_config = vllm_config, kv_cache_config
-        self._transfer_config = vllm_config.kv_transfer_config
-        self._is_scheduler = role.name == "SCHEDULER"
+    def _start(self) -> None:
+        vllm_config, kv_cache_config = self._config, self._cache_config
         self._side: Scheduler | Worker | None = None
-        self._recorder = Recorder()
         self._log = RateLimitedLog()
         self._connectors: list[Any] = [self]  # all of the engine, in MultiConnector's order
         self._vllm_scheduler: Any = None
-        self._unreported_mode: Mode | None = None
-        self.has_other_consumer = frontend.check_engine(vllm_config)
         off.options_of(self._transfer_config)  # A mistake in them fails on every release.
         with self._off_on_failure():
             self._options = _checked_options(vllm_config)
-            self._options.report_connection = self._recorder.note_connection
+            self._options.report_connection = self.recorder.note_connection
             check_names(*features.of_layers(kv_cache_config))
             check_supported(vllm_config, kv_cache_config)
             check_shared_layers(kv_cache_config, self._options.share)
             recompute_failed_loads(self._transfer_config)
-            if self._options.gpu_checksums and not self._is_scheduler:
+            if self._options.gpu_checksums and not self.is_scheduler:
                 compile_kernel()
 
     def _off_on_failure(self) -> contextlib.AbstractContextManager[None]:
-        return _tolerating_the_release(self._transfer_config, self._turn_off)
+        return _tolerating_the_release(self._transfer_config, self.turn_off)
 
-    def _turn_off(self, reason: str) -> None:
-        """Afterwards this is an object of another class."""
+    def turn_off(self, reason: str) -> None:
         self.shutdown()
-        off.turn_off(self, self._is_scheduler, reason)
-
-    @property
-    def requires_kv_delivery(self) -> bool:
-        return False
+        super().turn_off(reason)
 
     @property
     def has_unordered_loads(self) -> bool:
@@ -238,13 +224,9 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         It then preempts no request whose step has yet to report a failed load. A worker would wait
         for a draft model's kernels too, which a load that follows the model's stream does not need.
         """
-        if self._config.speculative_config and not self._is_scheduler:
+        if self._config.speculative_config and not self.is_scheduler:
             return False
         return bool(self._transfer_config.is_kv_consumer)
-
-    @property
-    def supports_transfer_polling(self) -> bool:
-        return True
 
     @classmethod
     def kv_cache_access(cls, kv_transfer_config: KVTransferConfig) -> KVCacheAccess:
@@ -280,23 +262,9 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         return None
 
     def get_kv_connector_stats(self) -> Stats | None:
-        declined = self._side.declined.take() if isinstance(self._side, Scheduler) else []
-        mode, self._unreported_mode = self._unreported_mode, None
-        return self._recorder.take(declined, mode)
-
-    @classmethod
-    def build_kv_connector_stats(cls, data: dict[str, Any] | None = None) -> Stats:
-        return Stats({operation: list(samples) for operation, samples in (data or {}).items()})
-
-    @classmethod
-    def build_prom_metrics(
-        cls,
-        vllm_config: VllmConfig,
-        metric_types: dict[Any, Any],
-        labelnames: list[str],
-        per_engine_labelvalues: dict[int, list[object]],
-    ) -> Prometheus:
-        return Prometheus(vllm_config, metric_types, labelnames, per_engine_labelvalues)
+        if isinstance(self._side, Scheduler):
+            self.recorder.add(DECLINED, *self._side.declined.take())
+        return super().get_kv_connector_stats()
 
     def shutdown(self) -> None:
         if self._side:
@@ -316,7 +284,9 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
             return
         with self._off_on_failure():
             self._start_scheduler(metadata)
-            self._unreported_mode = Mode.FULL
+            self.mode = Mode.FULL
+            self.recorder.add(MODE, self.mode.label)
+            self.recorder.add(LOSS, *sorted(LOSSES))
             if not release.is_supported():
                 _logger.warning("OrbitKV is in full mode: %s", release.supported_releases())
 
@@ -351,7 +321,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         may_repeat = options.share == EXACT and is_available(names.REPEATED_HEADS)
         if may_repeat and (repeated := repeated_heads_warning(config, ranks)):
             _logger.warning("%s", repeated)
-        record = functools.partial(self._recorder.record, "query", 0)
+        record = functools.partial(self.recorder.record, "query", 0)
         weights = Weights(engine or UnseenEngine())
         may_save = engine is not None and engine.can_save()
         batching = batching_of(config, blocks, lambda: engine is None or engine.is_paused())
@@ -413,8 +383,8 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         engine.ask_workers(_finish_saves_in_worker, place, plan, self._scheduler.saves.count)
         self._scheduler.saves.end_all()
 
-    def on_new_request(self, request: Request) -> None:
-        clean_request(request, self.has_other_consumer)
+    def on_new_request(self, request: Request, *args: object, **kwargs: object) -> None:
+        super().on_new_request(request)
         announcement = announcement_in(request.kv_transfer_params)
         refusal = self._options.media_refusal
         if announcement and refusal and named_tokens(request) < request.num_tokens:
@@ -518,7 +488,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     def _start_worker(self, kv_caches: dict[str, torch.Tensor]) -> None:
         check_names(*features.of_worker(self._config, has_connector=True))
-        config, layout, record = self._config, self._cache_config, self._recorder.record
+        config, layout, record = self._config, self._cache_config, self.recorder.record
         _warn_of_unproven_backends(config, kv_caches)
         adapters = _watch_adapters() if config.lora_config else None
         self._worker = Worker(
@@ -545,7 +515,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     def bind_connector_metadata(self, connector_metadata: KVConnectorMetadata) -> None:
         super().bind_connector_metadata(connector_metadata)
         if not isinstance(connector_metadata, Plan):
-            self._turn_off("the scheduler's connector is off")
+            self.turn_off("the scheduler's connector is off")
             return
         self._bound_plan, self._step_watch = connector_metadata, StepWatch()
         may_overlap = bool(self._plan.awaited) and self._plan.waits_for_layers

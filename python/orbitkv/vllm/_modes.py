@@ -34,9 +34,9 @@ def choose_connector() -> type:
         reason += f", and basic mode cannot start: {error}"
         with release.naming_the_releases():
             connector = _load("._basic.off")
-    from ._basic.off import Idle
+    from ._basic.off import AnyMode
 
-    Idle.why_not_full, Idle.check_engine = reason, staticmethod(frontend.check_engine)
+    AnyMode.why_not_full, AnyMode.check_engine = reason, staticmethod(frontend.check_engine)
     return connector
 
 

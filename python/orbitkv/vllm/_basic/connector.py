@@ -14,7 +14,6 @@ from ..._adapter.modes import Mode
 from ..._client.errors import Error
 from ..._identity.engine_code import identity_of_engine
 from ..._identity.model import digest, portable, portable_config
-from .._common.metrics import Recorder, Stats
 from .._common.options import ConnectorOptions
 from .._start.changed_settings import changed_settings
 from .._start.packages import packages_of
@@ -27,12 +26,10 @@ from .worker import Worker
 
 if TYPE_CHECKING:
     import torch
-    from vllm.config import VllmConfig
     from vllm.distributed.kv_transfer.kv_connector.v1.base import KVConnectorMetadata
     from vllm.v1.core.block_pool import BlockPool
     from vllm.v1.core.kv_cache_manager import KVCacheBlocks
     from vllm.v1.core.sched.output import SchedulerOutput
-    from vllm.v1.kv_cache_interface import KVCacheConfig
     from vllm.v1.outputs import KVConnectorOutput
     from vllm.v1.request import Request
 
@@ -49,26 +46,26 @@ _MODEL_SETTINGS = """
 """
 
 
-class OrbitKVConnector(off.Idle):
+class OrbitKVConnector(off.AnyMode):
+    has_unordered_loads = False
     _scheduler: Scheduler | None = None
     _worker: Worker | None = None
     _pool: BlockPool
     _had_hashes = False  # whether vLLM's prefix cache had any block when we last looked
 
-    def _start(self, vllm_config: VllmConfig, kv_cache_config: KVCacheConfig) -> None:
-        self._config, self._cache_config = vllm_config, kv_cache_config
-        self._recorder = Recorder()
+    def _start(self) -> None:
+        off.check_fallback(self._transfer_config, self.why_not_full)
         with self._off_on_failure():
             if missing := [n for n in _HOOKS.split() if not hasattr(KVConnectorBase_V1, n)]:
                 raise Error(f"basic mode needs the hooks {', '.join(missing)}")
-            transfer = vllm_config.kv_transfer_config
-            assert transfer is not None and transfer.kv_load_failure_policy in ("fail", "recompute")
+            transfer = self._transfer_config
+            assert transfer.kv_load_failure_policy in ("fail", "recompute")
             transfer.kv_load_failure_policy = "recompute"
             self._options = ConnectorOptions(transfer)
-            self._options.report_connection = self._recorder.note_connection
-            self._options.label.model = vllm_config.model_config.served_model_name
-            check_settings(vllm_config, self._options)
-            layer_specs(vllm_config, kv_cache_config)
+            self._options.report_connection = self.recorder.note_connection
+            self._options.label.model = self._config.model_config.served_model_name
+            check_settings(self._config, self._options)
+            layer_specs(self._config, self._cache_config)
         self.failure = ""  # The scheduler finds the same, and the handshake may be another's.
 
     @contextlib.contextmanager
@@ -80,16 +77,10 @@ class OrbitKVConnector(off.Idle):
             cause = str(error) if isinstance(error, Error) else f"basic mode failed with {error!r}"
             reason = f"{self.why_not_full}, and {cause}"
             if self._scheduler is None:
-                off.turn_off(self, self.is_scheduler, reason)
+                self.turn_off(reason)
             elif self.mode is Mode.BASIC:  # Its transfers must still end.
                 self._scheduler.stop()
                 self.enter_mode(Mode.OFF, reason)
-
-    def get_kv_connector_stats(self) -> Stats | None:
-        if self._worker:
-            return self._worker.recorder.take([])
-        mode, connection = super().get_kv_connector_stats(), self._recorder.take([])
-        return mode.aggregate(connection) if mode and connection else mode or connection
 
     def shutdown(self) -> None:
         if side := self._scheduler or self._worker:
@@ -238,7 +229,8 @@ class OrbitKVConnector(off.Idle):
     def register_kv_caches(self, kv_caches: dict[str, torch.Tensor]) -> None:
         with self._off_on_failure():
             if get_kv_transfer_group() is self:  # Otherwise the handshake is another connector's.
-                self._worker = Worker(self._config, self._cache_config, self._options, kv_caches)
+                configs = self._config, self._cache_config
+                self._worker = Worker(*configs, self._options, kv_caches, self.recorder)
 
     def get_handshake_metadata(self) -> Rank | None:
         return self._worker.description if self._worker else None

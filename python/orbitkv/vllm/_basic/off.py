@@ -13,6 +13,7 @@ from ..._adapter.modes import Mode
 from ..._client.errors import Error, InvalidArgumentError
 from .._common.client_inputs import clean_request
 from .._common.options import ConnectorOptions
+from .._common.recorder import MODE, Recorder
 
 if TYPE_CHECKING:
     from vllm.config import KVTransferConfig, VllmConfig
@@ -55,33 +56,40 @@ def check_fallback(transfer: KVTransferConfig, reason: str) -> None:
         raise Error(f"{reason}, and {modes.OPTION} is set")
 
 
-class Idle(base.KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
-    """What off mode and basic mode have in common.
+class AnyMode(base.KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
+    """What the connectors of all modes have in common, so that each can turn into one that is off.
 
-    Neither overrides kv_cache_access(), because vLLM refuses to start if it cannot comply.
+    Only full mode overrides kv_cache_access(), because vLLM refuses to start if it cannot comply.
     """
 
-    # The package sets these two when it chooses a mode.
+    # The package sets these two when it chooses another mode than full.
     why_not_full = ""
     check_engine: Callable[[VllmConfig], bool]
     requires_kv_delivery = False
-    has_unordered_loads = False
     mode = Mode.OFF
     failure = ""  # of a worker, for its handshake
-    _reported_mode: Mode | None = None
 
     def __init__(
         self, vllm_config: VllmConfig, role: base.KVConnectorRole, kv_cache_config: KVCacheConfig
     ) -> None:
         super().__init__(vllm_config, role, kv_cache_config)
         assert vllm_config.kv_transfer_config is not None
-        check_fallback(vllm_config.kv_transfer_config, self.why_not_full)
+        self._config, self._cache_config = vllm_config, kv_cache_config
+        self._transfer_config = vllm_config.kv_transfer_config
         self.is_scheduler = getattr(role, "name", "SCHEDULER") == "SCHEDULER"
         self.has_other_consumer = self.check_engine(vllm_config)
-        self._start(vllm_config, kv_cache_config)
+        self.recorder = Recorder()
+        self._start()
 
-    def _start(self, vllm_config: VllmConfig, kv_cache_config: KVCacheConfig) -> None:
+    def _start(self) -> None:
+        check_fallback(self._transfer_config, self.why_not_full)
         self.enter_mode(Mode.OFF, self.why_not_full)
+
+    def turn_off(self, reason: str) -> None:
+        """Before it has planned a transfer. Afterwards this is an object of another class."""
+        self.__class__ = OrbitKVConnector
+        self.failure, self.recorder = reason, Recorder()
+        self.enter_mode(Mode.OFF, reason)
 
     def on_new_request(self, request: Request, *args: object, **kwargs: object) -> None:
         clean_request(request, self.has_other_consumer)
@@ -89,13 +97,12 @@ class Idle(base.KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     def enter_mode(self, mode: Mode, reason: str) -> None:
         self.mode = mode
         if self.is_scheduler:
+            self.recorder.add(MODE, mode.label)
             _logger.warning("OrbitKV is in %s mode, so %s: %s", mode.label, mode.value, reason)
 
     def get_kv_connector_stats(self) -> Stats | None:
-        if not self.is_scheduler or self._reported_mode is self.mode:
-            return None
-        self._reported_mode = self.mode
-        return self.build_kv_connector_stats({"mode": [self.mode.label]})
+        data = self.recorder.take()
+        return self.build_kv_connector_stats(data) if data else None
 
     # The engine must start even if vLLM's classes for metrics have changed.
 
@@ -119,7 +126,9 @@ class Idle(base.KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
             return None
 
 
-class _Off(Idle):
+class _Off(AnyMode):
+    has_unordered_loads = False
+
     def get_handshake_metadata(self) -> object:  # type: ignore[override,unused-ignore]
         return NoRank(self.failure) if self.failure else None
 
@@ -147,12 +156,4 @@ def _do_nothing(self: object, *args: object, **kwargs: object) -> None:
 # The hooks that this release requires and _Off lacks do nothing. The classes of all modes have one
 # name, by which MultiConnector finds their statistics.
 _members = {**dict.fromkeys(_Off.__abstractmethods__, _do_nothing), "__module__": __name__}
-OrbitKVConnector: type[Idle] = type("OrbitKVConnector", (_Off,), _members)
-
-
-def turn_off(connector: base.KVConnectorBase_V1, is_scheduler: bool, reason: str) -> None:
-    """Makes a connector of any mode one of this mode, before it has planned a transfer."""
-    connector.__class__ = OrbitKVConnector
-    assert isinstance(connector, Idle)
-    connector.is_scheduler, connector.failure = is_scheduler, reason
-    connector.enter_mode(Mode.OFF, reason)
+OrbitKVConnector: type[AnyMode] = type("OrbitKVConnector", (_Off,), _members)

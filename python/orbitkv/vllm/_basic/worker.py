@@ -16,8 +16,8 @@ from ..._client.cache import Namespace, Operation
 from ..._client.errors import Error, RateLimitedLog
 from ..._client.layout import Layout
 from ..._identity.model import portable, portable_config
-from .._common.metrics import Recorder
 from .._common.options import ConnectorOptions
+from .._common.recorder import Recorder
 from .._start.weight_sources import is_built_in
 from .._worker.memory import Memory
 from .checks import block_views, layer_specs
@@ -38,6 +38,7 @@ class Worker:
         cache_config: KVCacheConfig,
         options: ConnectorOptions,
         tensors: dict[str, torch.Tensor],
+        recorder: Recorder,
     ) -> None:
         specs, blocks = layer_specs(config, cache_config), cache_config.num_blocks
         if specs.keys() != tensors.keys():
@@ -67,7 +68,7 @@ class Worker:
         self._loads: dict[str, tuple[Future[int], list[int]]] = {}
         self._saves: dict[int, Future[int]] = {}
         self._failed_block_ids: set[int] = set()
-        self.recorder, self._log = Recorder(), RateLimitedLog()
+        self._recorder, self._log = recorder, RateLimitedLog()
 
     def before_step(self, plan: Plan) -> None:
         """vLLM has not yet written to the blocks that this step uses again."""
@@ -119,7 +120,7 @@ class Worker:
         except Error as error:
             self._log.warn("a transfer failed: %s", error)
         nbytes = done * self.description.block_bytes
-        self.recorder.record(kind, nbytes, time.monotonic() - started_s, done < blocks)
+        self._recorder.record(kind, nbytes, time.monotonic() - started_s, done < blocks)
         return done
 
     def after_step(self) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import collections
 from typing import Any
 
 from prometheus_client import Counter, Gauge, Histogram
@@ -11,17 +10,13 @@ from vllm.distributed.kv_transfer.kv_connector.v1.metrics import (
     KVConnectorStats,
 )
 
-from ..._adapter.modes import LOSSES, Mode
+from ..._adapter.modes import Mode
 from ..._adapter.reasons import Reason
-from ..._identity.unknown import REPORTED, Unknown
+from .recorder import CONNECTED, DECLINED, LOSS, MODE, UNSHARED
 
-_CONNECTED, _DECLINED, _MODE = "connected", "declined", "mode"
 # An overlap is a forward pass that began during a load: its waits, and the bytes that were to come.
 _OPERATIONS = ("query", "load", "save", "overlap")
 _BUCKETS_S = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10]
-_UNSHARED, _LOSSES = "unshared", "losses"
-# vLLM takes the samples after every step.
-_MAX_SAMPLES = 65536
 
 
 class Stats(KVConnectorStats):  # type: ignore[misc]
@@ -48,11 +43,11 @@ class Stats(KVConnectorStats):  # type: ignore[misc]
 
     def reduce(self) -> dict[str, int | float]:
         figures: dict[str, int | float] = {}
-        for operation, reason, tokens in self.data.get(_DECLINED, ()):
+        for operation, reason, tokens in self.data.get(DECLINED, ()):
             name = f"{operation} declined tokens ({reason})"
             figures[name] = figures.get(name, 0) + tokens
-        if _MODE in self.data:
-            figures[f"{self.data[_MODE][-1]} mode"] = 1
+        if MODE in self.data:
+            figures[f"{self.data[MODE][-1]} mode"] = 1
         for operation in _OPERATIONS:
             if not (samples := self.data.get(operation)):
                 continue
@@ -64,39 +59,6 @@ class Stats(KVConnectorStats):  # type: ignore[misc]
             if failed:
                 figures[f"{operation} failures"] = failed
         return figures
-
-
-class Recorder:
-    """Any thread may record."""
-
-    def __init__(self) -> None:
-        self._samples: collections.deque[tuple[str, float, int, bool]] = collections.deque(
-            maxlen=_MAX_SAMPLES
-        )
-        self._states: collections.deque[bool] = collections.deque(maxlen=1)
-        self._unshared: set[Unknown] = set()
-
-    def note_connection(self, is_connected: bool) -> None:
-        self._states.append(is_connected)
-
-    def record(self, operation: str, nbytes: int, seconds: float, failed: bool) -> None:
-        self._samples.append((operation, seconds, nbytes, failed))
-
-    def take(self, declined: list[tuple[str, str, int]], mode: Mode | None = None) -> Stats | None:
-        data: dict[str, Any] = {_DECLINED: declined} if declined else {}
-        if mode:
-            data[_MODE] = [mode.label]
-            if LOSSES:
-                data[_LOSSES] = sorted(LOSSES)
-        if new := REPORTED - self._unshared:
-            self._unshared |= new
-            data[_UNSHARED] = [each.label for each in new]
-        if self._states:
-            data[_CONNECTED] = [self._states.pop()]
-        while self._samples:
-            operation, *sample = self._samples.popleft()
-            data.setdefault(operation, []).append(sample)
-        return Stats(data) if data else None
 
 
 class Prometheus(KVConnectorPromMetrics):  # type: ignore[misc]
@@ -172,17 +134,17 @@ class Prometheus(KVConnectorPromMetrics):  # type: ignore[misc]
         )
 
     def observe(self, transfer_stats_data: dict[str, Any], engine_idx: int = 0) -> None:
-        for is_connected in transfer_stats_data.get(_CONNECTED, ()):
+        for is_connected in transfer_stats_data.get(CONNECTED, ()):
             self._connected.labels(*self._label_values[engine_idx]).set(int(is_connected))
-        for label in transfer_stats_data.get(_UNSHARED, ()):
+        for label in transfer_stats_data.get(UNSHARED, ()):
             self._unshared.labels(*self._label_values[engine_idx], label).set(1)
-        for label in transfer_stats_data.get(_LOSSES, ()):
+        for label in transfer_stats_data.get(LOSS, ()):
             self._feature_off.labels(*self._label_values[engine_idx], label).set(1)
-        for label in transfer_stats_data.get(_MODE, ()):
+        for label in transfer_stats_data.get(MODE, ()):
             for mode in Mode:
                 series = self._mode.labels(*self._label_values[engine_idx], mode.label)
                 series.set(1 if mode.label == label else 0)
-        for operation, reason, tokens in transfer_stats_data.get(_DECLINED, ()):
+        for operation, reason, tokens in transfer_stats_data.get(DECLINED, ()):
             self._declined[engine_idx, operation, reason].inc(tokens)
         for operation in _OPERATIONS:
             times, total_bytes, failures = self._series[engine_idx, operation]
