@@ -3,11 +3,10 @@
 import contextlib
 
 
-def register() -> None:
+def register(name: str = "OrbitKVConnector", module: str = "orbitkv.vllm") -> None:
     """Every process of vLLM calls it, so it only notes a name, and imports no adapter."""
     # ValueError: the user has registered it, or vLLM loads its plug-ins again.
     with contextlib.suppress(ImportError, AttributeError, TypeError, ValueError):
         from vllm.distributed.kv_transfer.kv_connector.factory import KVConnectorFactory
 
-        name = "OrbitKVConnector"
-        KVConnectorFactory.register_connector(name, "orbitkv.vllm", name)
+        KVConnectorFactory.register_connector(name, module, name)

@@ -32,7 +32,7 @@ from ._common.rules import Rules
 from ._internals import features, frontend, names, release
 from ._internals.allocator import HostAllocator
 from ._internals.callers import config_being_made
-from ._internals.engine import Engine, find_engine
+from ._internals.engine import find_engine
 from ._internals.failed_steps import StepWatch
 from ._internals.load_failures import recompute_failed_loads
 from ._internals.lora import wrap_adapter_loads
@@ -162,19 +162,8 @@ def _calls_hooks_of_layers() -> bool:
     return context.attn_metadata is not None and context.cudagraph_runtime_mode.name != "FULL"
 
 
-def _is_sound_in_worker(_worker: object, place: int, plan: Plan) -> bool:
-    worker: Worker = _children(get_kv_transfer_group())[place]._worker
-    return worker.is_sound(plan)
-
-
-def _finish_saves_in_worker(_worker: object, place: int, plan: Plan, last: int) -> None:
-    worker: Worker = _children(get_kv_transfer_group())[place]._worker
-    worker.finish_saves(plan, last)
-
-
-def _drop_in_worker(_worker: object, place: int, plan: Plan) -> str | None:
-    worker: Worker = _children(get_kv_transfer_group())[place]._worker
-    return worker.drop(plan)
+def _call_in_worker(_worker: object, place: int, method: Callable[..., Any], *args: object) -> Any:
+    return method(_children(get_kv_transfer_group())[place]._worker, *args)
 
 
 class OrbitKVConnector(off.AnyMode):
@@ -184,8 +173,8 @@ class OrbitKVConnector(off.AnyMode):
     supports_transfer_polling = True
     _scheduler: Scheduler
     _worker: Worker
+    _plan: Plan  # of the step that a worker is in
     _step_watch: StepWatch
-    _bound_plan: Plan | None = None  # of the step that a worker is in
     _reports_hits = False  # see Announcement.to_params
 
     def __init_subclass__(cls) -> None:
@@ -335,7 +324,7 @@ class OrbitKVConnector(off.AnyMode):
         end_walks_early(self._vllm_scheduler, self._scheduler.wants_questions)
         if engine:
             drop = self._drop if options.drops_when_asked else None
-            engine.watch(weights, drop, functools.partial(self._before_reset, engine))
+            engine.watch(weights, drop, self._before_reset)
             self._connectors = _children(engine.scheduler.connector)
         if engine and renames_media:
             encoders = Encoders(config, self._scheduler.adapters, options.query_timeout_s)
@@ -369,19 +358,21 @@ class OrbitKVConnector(off.AnyMode):
             identity = identity_among_engines(self._config, identity)
         return portable_geometries(identity, scope, rules, ranks, mode)
 
-    def _before_reset(self, engine: Engine) -> None:
-        self._finish_saves(engine)
-        self._scheduler.routers.note_reset()
+    def _ask_workers(self, method: Callable[..., Any], *args: object) -> list[Any]:
+        """Calls a method of this connector's Worker in each rank, between two steps."""
+        assert self._engine is not None
+        place = self._connectors.index(self)
+        return self._engine.ask_workers(_call_in_worker, place, method, *args)
 
-    def _finish_saves(self, engine: Engine) -> None:
+    def _before_reset(self) -> None:
         """vLLM keeps its whole prefix cache, even of older weights, while a save holds a block."""
-        if not self._scheduler.saves:
-            return
-        place, plan = self._connectors.index(self), self._scheduler.plan_waiting_saves()
-        if plan.saves and not all(engine.ask_workers(_is_sound_in_worker, place, plan)):
-            plan.saves = {}
-        engine.ask_workers(_finish_saves_in_worker, place, plan, self._scheduler.saves.count)
-        self._scheduler.saves.end_all()
+        if saves := self._scheduler.saves:
+            plan = self._scheduler.plan_waiting_saves()
+            if plan.saves and not all(self._ask_workers(Worker.is_sound, plan)):
+                plan.saves = {}
+            self._ask_workers(Worker.finish_saves, plan, saves.count)
+            saves.end_all()
+        self._scheduler.routers.note_reset()
 
     def on_new_request(self, request: Request, *args: object, **kwargs: object) -> None:
         super().on_new_request(request)
@@ -467,10 +458,9 @@ class OrbitKVConnector(off.AnyMode):
         return True
 
     def _drop(self) -> bool:
-        engine, place = self._engine, self._connectors.index(self)
-        return self._scheduler.drop(
-            functools.partial(engine.ask_workers, _drop_in_worker, place) if engine else None
-        )
+        if self._engine is None:
+            return self._scheduler.drop(None)
+        return self._scheduler.drop(functools.partial(self._ask_workers, Worker.drop))
 
     # The workers' hooks.
 
@@ -517,18 +507,9 @@ class OrbitKVConnector(off.AnyMode):
         if not isinstance(connector_metadata, Plan):
             self.turn_off("the scheduler's connector is off")
             return
-        self._bound_plan, self._step_watch = connector_metadata, StepWatch()
+        self._plan, self._step_watch = connector_metadata, StepWatch()
         may_overlap = bool(self._plan.awaited) and self._plan.waits_for_layers
         self._worker.begin_pass(self._plan, may_overlap and _calls_hooks_of_layers())
-
-    def clear_connector_metadata(self) -> None:
-        super().clear_connector_metadata()
-        self._bound_plan = None
-
-    @property
-    def _plan(self) -> Plan:
-        assert self._bound_plan is not None
-        return self._bound_plan
 
     def start_load_kv(self, forward_context: ForwardContext, **kwargs: Any) -> None:
         """The loads have started. vLLM may call this only after the forward pass."""
@@ -542,6 +523,7 @@ class OrbitKVConnector(off.AnyMode):
         self._worker.save_layer(self._plan, layer_name)
 
     def wait_for_save(self) -> None:
+        assert self.has_connector_metadata()
         self._worker.loads.end_pass()
         self._worker.start_saves(self._plan, self._step_watch.has_failed())
 

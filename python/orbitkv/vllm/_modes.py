@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import contextlib
 import importlib
 import inspect
 
+from .. import _vllm_plugin
 from .._identity.source_files import read_ahead
 from ._common.client_inputs import OWN_NAMES
 from ._internals import frontend, name_checks, names, release
@@ -43,11 +43,7 @@ def choose_connector() -> type:
 def register(connector: type) -> None:
     """MultiConnector finds the class for a child's statistics by its name alone."""
     OWN_NAMES.add(connector.__name__)
-    with contextlib.suppress(ImportError, AttributeError, TypeError, ValueError):
-        from vllm.distributed.kv_transfer.kv_connector.factory import KVConnectorFactory
-
-        name = connector.__name__  # It raises ValueError if the user has registered that.
-        KVConnectorFactory.register_connector(name, connector.__module__, name)
+    _vllm_plugin.register(connector.__name__, connector.__module__)
 
 
 def _load(module: str) -> type:

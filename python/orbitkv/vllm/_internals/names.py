@@ -111,9 +111,9 @@ CONNECTOR = {
     f"{_CONNECTORS}.v1.base:KVConnectorBase_V1": """
         bind_connector_metadata bind_kv_cache_manager build_connector_meta
         build_connector_worker_meta build_kv_connector_stats build_prom_metrics
-        clear_connector_metadata get_block_ids_with_load_errors get_external_cache_hit_sources
-        get_handshake_metadata get_kv_connector_stats get_num_new_matched_tokens
-        get_transfer_results has_pending_push_work kv_cache_access@34- on_new_request
+        get_block_ids_with_load_errors get_external_cache_hit_sources get_handshake_metadata
+        get_kv_connector_stats get_num_new_matched_tokens get_transfer_results
+        has_connector_metadata has_pending_push_work kv_cache_access@34- on_new_request
         register_kv_caches request_finished requires_kv_delivery reset_cache restore_kv_caches
         set_xfer_handshake_metadata_pp_aware shutdown take_events unregister_kv_caches
         update_connector_output update_state_after_alloc wait_for_save
