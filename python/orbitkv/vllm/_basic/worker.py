@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import platform
-import socket
 import time
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from pathlib import Path
@@ -19,7 +18,7 @@ from ..._identity.model import portable, portable_config
 from .._common.options import ConnectorOptions
 from .._common.recorder import Recorder
 from .._start.weight_sources import is_built_in
-from .._worker.memory import Memory
+from .._worker.memory import Memory, host_of
 from .checks import block_views, layer_specs
 from .messages import EndedSaves, Plan, Rank, Transfer
 from .weights import Weights
@@ -56,9 +55,8 @@ class Worker:
         self._cache, self._label = options.connect(f"worker-0-{self._rank}"), options.label
         self._memory = Memory(self._cache, views, blocks, [None] * len(views))
         self._layout = Layout(self._memory.pieces, self._rank)
-        machine = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
         self.description = Rank(
-            f"{socket.gethostname()} {machine} {options.socket}",
+            host_of(options),
             sum(piece.nbytes for piece in self._memory.pieces),
             [*layers, self._memory.describe_gpu() if self._memory.on_gpu else _describe_cpu()],
         )

@@ -20,7 +20,7 @@ from ..._portable.format import (
     total_kv_heads,
 )
 from ..._portable.tensors import hold, sample_states
-from .._common.messages import MARKS, Geometry, Layer, Rank, RankId
+from .._common.messages import Geometry, Layer, Rank, RankId
 from .._internals.callers import model_of_worker
 from .._internals.kernels import kv_scales
 from .._internals.release import layer_specs
@@ -54,7 +54,6 @@ class CellSlots(Slots):
         super().__init__(cache, vllm_config, kv_caches, kv_cache_config, by_layer=False)
         self._mode, self._rank = mode, rank
         self._parts = stored_parts(mode, vllm_config.cache_config.block_size)
-        self._cell_layouts: dict[int, list[Layout]] = {}
         self._model = model_of_worker()
         self._layers = [
             self._describe_layer(group, index)
@@ -68,20 +67,13 @@ class CellSlots(Slots):
     def describe(self, options: Options) -> Rank:
         return dataclasses.replace(super().describe(options), layers=self._layers)
 
-    def unregister(self) -> None:
-        super().unregister()
-        self._cell_layouts.clear()
-
-    def layouts(self, geometry: Geometry, rank: RankId, slots: range) -> list[Layout]:
-        group = geometry.group
-        if group == MARKS or self._memory is None:
-            return super().layouts(geometry, rank, slots)
-        if group not in self._cell_layouts:
-            pieces = {}
-            for index in self._group_layers[group]:
-                pieces.update(self._cells_of(self._layers[index], self._memory.pieces[index]))
-            self._cell_layouts[group] = layouts_of(pieces, geometry.runs[rank])
-        return self._cell_layouts[group]
+    def _arrange(
+        self, pieces: list[Piece], geometry: Geometry, rank: RankId, slots: range
+    ) -> list[Layout]:
+        cells: dict[Cell, Piece] = {}
+        for index in self._group_layers[geometry.group]:
+            cells.update(self._cells_of(self._layers[index], pieces[index]))
+        return layouts_of(cells, geometry.runs[rank])
 
     def stored_ids(self, block_ids: list[int]) -> list[int]:
         return [i * self._ids_in_block + part for i in block_ids for part in range(self._parts)]

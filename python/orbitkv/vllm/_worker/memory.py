@@ -2,16 +2,25 @@
 
 from __future__ import annotations
 
+import socket
 import time
+from pathlib import Path
 
 import torch
 
+from ..._adapter.options import Options
 from ..._client.cache import Cache, Registration
 from ..._client.layout import Piece
 from .._common.options import refuse
 
 # Asking a registration for its state takes the model's thread a call, and each layer can have one.
 _CHECKS_PER_S = 1000
+
+
+def host_of(options: Options) -> str:
+    """Equal for ranks with one manager. Containers of a machine may share theirs, but need not."""
+    machine = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    return f"{socket.gethostname()} {machine} {options.socket}"
 
 
 def _piece(buffer: object, tensor: torch.Tensor, block_count: int, kernel_view: object) -> Piece:

@@ -95,7 +95,6 @@ class Worker:
                 cache, vllm_config, kv_caches, kv_cache_config, options.share, self._rank
             )
         self.description = self._slots.describe(options)
-        self.description.capacity = cache.capacity()
         self._record, self._adapters = record, adapters
         self._copier = Copier(self._rank, self._slots, adapters)
         block_bytes = sum(self.description.slot_bytes)

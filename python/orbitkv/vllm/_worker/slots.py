@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import math
 import platform
-import socket
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ..._client.cache import Cache
@@ -19,7 +17,7 @@ from .._start.identity import cache_identity
 from .._start.kv_layout import SMALL_COPY_BYTES
 from .._start.settings import has_draft_layers
 from .checks import Checks
-from .memory import Memory
+from .memory import Memory, host_of
 
 if TYPE_CHECKING:
     import torch
@@ -55,7 +53,7 @@ class Slots:
             self._tensors.update({name: kv_caches[name] for name in names.values()})
             self._group_layers[number] = range(first, len(self._tensors))
         self._memory: Memory | None = self._register()
-        self._layouts: dict[tuple[int, range], Layout] = {}
+        self._layouts: dict[tuple[int, range], list[Layout]] = {}
 
         divided = by_layer and single and self._gains_from_layers()
         self.count = min(len(self._tensors), _MAX_GPU_SLOTS) if divided else 1
@@ -127,20 +125,21 @@ class Slots:
         first, end = (slot * len(layers) // self.count for slot in (slots.start, slots.stop))
         return slice(layers.start + first, layers.start + end)
 
-    def layout(self, group: int, slots: range, first_slot: int) -> Layout | None:
-        """`first_slot` is this rank's first in the namespace. None while memory is unregistered."""
-        if self._memory and (group, slots) not in self._layouts:
-            if group != MARKS:
-                pieces = self._memory.pieces[self._span(group, slots)]
-                self._layouts[group, slots] = Layout(pieces, first_slot + slots.start)
-            else:
-                self._layouts[group, slots] = Layout([Piece(self._cache.allocate(1), 1)])
-        return self._layouts.get((group, slots))
-
     def layouts(self, geometry: Geometry, rank: RankId, slots: range) -> list[Layout]:
-        """One for each operation of a transfer."""
-        layout = self.layout(geometry.group, slots, geometry.first_slots[rank])
-        return [layout] if layout else []
+        """One for each operation of a transfer. There are none while memory is unregistered."""
+        key = geometry.group, slots
+        if self._memory and key not in self._layouts:
+            if geometry.group == MARKS:
+                self._layouts[key] = [Layout([Piece(self._cache.allocate(1), 1)])]
+            else:
+                self._layouts[key] = self._arrange(self._memory.pieces, geometry, rank, slots)
+        return self._layouts.get(key, [])
+
+    def _arrange(
+        self, pieces: list[Piece], geometry: Geometry, rank: RankId, slots: range
+    ) -> list[Layout]:
+        first_slot = geometry.first_slots[rank] + slots.start
+        return [Layout(pieces[self._span(geometry.group, slots)], first_slot)]
 
     def stored_ids(self, block_ids: list[int]) -> list[int]:
         """The ids that go with Geometry.stored_keys."""
@@ -167,15 +166,14 @@ class Slots:
                 parallel.decode_context_parallel_size,
                 parallel.cp_kv_cache_interleave_size,
             ]
-        # Containers of one machine may share a manager, but need not.
-        machine = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
         return Rank(
-            f"{socket.gethostname()} {machine} {options.socket}",
+            host_of(options),
             [sum(sizes[self._span(group, range(slot, slot + 1))]) for group, slot in slots],
             description,
             [group for group, _ in slots],
             # Stored blocks of plain full attention have slots for every rank.
             {group: self._replicas(group) for group in self._groups if cache},
+            capacity=self._cache.capacity(),
             waits_for_layers=self.waits_for_layers,
         )
 

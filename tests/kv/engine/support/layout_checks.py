@@ -111,7 +111,7 @@ class Rank:
         ranks = {(0, 0): self.slots.describe(options)}
         (geometry,) = geometries({}, "", rules_of(CONFIG, plan, options), ranks)
         self.blocks = cache.namespace(geometry.identity, geometry.slot_bytes)
-        self.layout = self.slots.layout(0, range(self.slots.count), 0)
+        (self.layout,) = self.slots.layouts(geometry, (0, 0), range(self.slots.count))
 
 
 def copies_of(nbytes):
