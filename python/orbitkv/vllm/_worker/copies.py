@@ -18,6 +18,8 @@ from .._common.messages import MARKS, Geometry, RankId, Transfer
 from .checks import Check
 from .slots import Slots
 
+_Start = Callable[[Namespace, Chain, Layout, list[int]], Operation]
+
 
 class Copy(NamedTuple):
     operations: list[Operation]  # none if it could not start
@@ -25,27 +27,6 @@ class Copy(NamedTuple):
     block_bytes: int  # 0 if the copy is left to other ranks
     parts: int = 1  # see Geometry
     check: Check | None = None  # of a load that the manager does not verify
-
-
-class _Target(NamedTuple):
-    blocks: Namespace
-    keys: Chain
-    layouts: list[Layout]
-    ids: list[int]
-
-
-def _restore_some(
-    blocks: Namespace,
-    keys: list[bytes],
-    layouts: list[Layout],
-    ids: list[int],
-    positions: list[int],
-) -> int:
-    """Repeats part of a load that has ended and still holds its destination."""
-    (layout,) = layouts
-    keys, ids = [keys[n] for n in positions], [ids[n] for n in positions]
-    with blocks.start_restore(keys, layout, ids, at_once=True) as operation:
-        return operation.wait() or 0
 
 
 def begin(copies: Iterable[Copy]) -> float:
@@ -81,52 +62,54 @@ class Copier:
 
     def load(self, group: int, hashes: Chain, ids: list[int], slots: range, at_once: bool) -> Copy:
         """With `at_once`, it does not wait for the work that is queued on the model's stream."""
-        copy, target = self._prepare("load", group, hashes, ids, slots)
-        if target is None:
-            return copy
+        geometry = self._geometry_of(group, slots)
+        if geometry is None:
+            return Copy([], len(hashes), 0)
+        check = None
         if group != MARKS:
-            repeat = functools.partial(_restore_some, *target)
-            copy = copy._replace(check=self.slots.checks.plan(slots, ids, copy.block_bytes, repeat))
-        sums = copy.check.checksums if copy.check else None
-        restore = functools.partial(target.blocks.start_restore, at_once=at_once, checksums=sums)
-        return self._start(copy, target, restore)
+            repeat = functools.partial(self._repeat, geometry, hashes, ids, slots)
+            check = self.slots.checks.plan(slots, ids, geometry.bytes_of(self._rank, slots), repeat)
+        sums = check.checksums if check else None
+        restore = functools.partial(Namespace.start_restore, at_once=at_once, checksums=sums)
+        return self._start(restore, geometry, hashes, ids, slots)._replace(check=check)
+
+    def _repeat(
+        self, geometry: Geometry, hashes: Chain, ids: list[int], slots: range, positions: list[int]
+    ) -> int:
+        """Repeats part of a load that has ended and still holds its destination."""
+        hashes, ids = Chain.unlinked([hashes[n] for n in positions]), [ids[n] for n in positions]
+        restore = functools.partial(Namespace.start_restore, at_once=True)
+        return self.wait(self._start(restore, geometry, hashes, ids, slots))
 
     def save(
         self, group: int, hashes: Chain, ids: list[int], slots: range, drop_mark: int | None
     ) -> Copy:
-        copy, target = self._prepare("save", group, hashes, ids, slots)
-        if target is None:
-            return copy
-        save = functools.partial(target.blocks.start_save, drop_mark=drop_mark)
-        return self._start(copy, target, save)
+        geometry = self._geometry_of(group, slots)
+        if geometry is None or not geometry.is_saved_by(self._rank):
+            return Copy([], len(hashes), 0)
+        save = functools.partial(Namespace.start_save, drop_mark=drop_mark)
+        return self._start(save, geometry, hashes, ids, slots)
 
-    def _prepare(
-        self, kind: str, group: int, hashes: Chain, ids: list[int], slots: range
-    ) -> tuple[Copy, _Target | None]:
-        """The copy has no operations yet. Without a target, it gets none."""
+    def _geometry_of(self, group: int, slots: range) -> Geometry | None:
+        """None if this rank has nothing in these slots."""
         geometry = self.geometries.get(group)
-        if (
-            geometry is None
-            or self._rank not in geometry.first_slots
-            or (kind == "save" and not geometry.is_saved_by(self._rank))
-            or slots.start >= len(geometry.slot_bytes)  # MARKS has only one slot.
-        ):
-            return Copy([], len(hashes), 0), None
+        if geometry is None or self._rank not in geometry.first_slots:
+            return None
+        if slots.start >= len(geometry.slot_bytes):  # MARKS has only one slot.
+            return None
+        return geometry
+
+    def _start(
+        self, start: _Start, geometry: Geometry, hashes: Chain, ids: list[int], slots: range
+    ) -> Copy:
         copy = Copy([], len(hashes), geometry.bytes_of(self._rank, slots), geometry.parts)
         if self.host is None:
-            return copy, None
-        try:
-            layouts = self.slots.layouts(geometry, self._rank, slots)
-        except Error as error:
-            self._log.warn("cannot start a transfer: %s", error)
-            return copy, None
+            return copy
+        blocks = self.host.namespaces[geometry.group]
         keys, stored_ids = geometry.stored_keys(hashes), self.slots.stored_ids(ids)
-        return copy, _Target(self.host.namespaces[group], keys, layouts, stored_ids)
-
-    def _start(self, copy: Copy, target: _Target, start: Callable[..., Operation]) -> Copy:
         try:
-            for layout in target.layouts:
-                copy.operations.append(start(target.keys, layout, target.ids))
+            for layout in self.slots.layouts(geometry, self._rank, slots):
+                copy.operations.append(start(blocks, keys, layout, stored_ids))
         except Error as error:
             self._log.warn("cannot start a transfer: %s", error)
             while copy.operations:

@@ -54,21 +54,19 @@ def connect(options: Options) -> Cache:
 
 
 class _StepSaves:
-    """The saves of one step, as one transfer."""
+    """The saves of one step, as one transfer for each group of layers."""
 
     def __init__(self, plan: Plan, saves: list[Transfer]) -> None:
         self.plan = plan
         self.written: set[str] = set()
         self.next_slot = self.written_slots = 0
-        groups: dict[int, tuple[Chain, list[int]]] = {}
+        self.blocks = sum(len(save.hashes) for save in saves)
+        self.groups: dict[int, tuple[Chain, list[int]]] = {}
         for save in saves:
             for group, hashes, block_ids in save.parts():
-                all_hashes, all_ids = groups.setdefault(group, (Chain(), []))
+                all_hashes, all_ids = self.groups.setdefault(group, (Chain(), []))
                 all_hashes.add(hashes)
                 all_ids += block_ids
-        self.transfer = Transfer()
-        for group, blocks in groups.items():
-            self.transfer.add(group, *blocks)
 
 
 class Worker:
@@ -100,13 +98,13 @@ class Worker:
         block_bytes = sum(self.description.slot_bytes)
         self.loads = Loads(self._copier, block_bytes, fails_by_block(kv_cache_config), record)
         self._relay = Relay()
+        self._is_first_on_host = False  # That rank relays questions and drops.
         self._reported_drops: Drops | None = None  # None unless this rank reports its host's
-        self._drop_mark: int | None = None  # of the saves that are being started
         # Saves are sent in their order, because a block without its parent may be refused.
         self._send_thread = ThreadPoolExecutor(1, "orbitkv-send")
         self._save_permits = threading.Semaphore(_OVERLAPPING_SAVES)
         self._save_thread = ThreadPoolExecutor(1, "orbitkv-save")
-        self._saves: dict[int, Future[int]] = {}
+        self._saves: dict[int, Future[bool]] = {}
         self._step: _StepSaves | None = None
         self._good_passes = 0  # the forward passes before the first that failed
         self._verdicts: list[tuple[int, bool]] = []
@@ -136,13 +134,13 @@ class Worker:
         if plan is self._started_plan:
             return
         self._started_plan = plan
-        if plan.questions or plan.finishes or plan.releases:
-            self._serve_scheduler(plan)
+        host = self._open(plan)
+        if self._is_first_on_host:
+            self._relay.start(host, plan)
         for request_id, transfer in plan.loads.items():
             if self._adapters and transfer.adapter:
                 self._adapters.read_early(transfer.lora, request_id)
         if plan.loads:
-            self._open(plan)
             self.loads.start(plan)
 
     def begin_pass(self, plan: Plan, calls_hooks: bool = False) -> None:
@@ -159,21 +157,10 @@ class Worker:
             self._report_staging()
         return runnable, restarted
 
-    def _serve_scheduler(self, plan: Plan) -> None:
-        host = self._open(plan)
-        if self._is_first_on_host():
-            self._relay.start(host, plan)
-
-    def _is_first_on_host(self) -> bool:
-        ranks = [
-            rank for geometry in self._copier.geometries.values() for rank in geometry.first_slots
-        ]
-        return self._rank == min(ranks, default=None)
-
     def drop(self, plan: Plan) -> str | None:
         """Drops the namespaces of this host, if no other rank does. Returns why it has failed."""
         host = self._open(plan)
-        if not self._is_first_on_host():
+        if not self._is_first_on_host:
             return None
         if host is None:
             return "a namespace cannot be opened"
@@ -197,8 +184,8 @@ class Worker:
             step.written_slots += 1
         slots = range(step.next_slot, step.written_slots)
         block_bytes = sum(self.description.slot_bytes[slots.start : slots.stop])
-        if slots and block_bytes * len(step.transfer.hashes) >= _MIN_SAVE_BYTES:
-            self._start_save(plan, step.transfer, slots)
+        if slots and block_bytes * step.blocks >= _MIN_SAVE_BYTES:
+            self._start_save(step, slots)
             step.next_slot = slots.stop
 
     def start_saves(self, plan: Plan, failed: bool = False) -> None:
@@ -215,9 +202,9 @@ class Worker:
         if plan.saves:
             step, self._step = self._saves_of(plan), None
             if not succeeded:
-                step.transfer = Transfer()
+                step.groups.clear()
             # The thread works in order, so this ends last.
-            done = self._start_save(plan, step.transfer, range(step.next_slot, self._slots.count))
+            done = self._start_save(step, range(step.next_slot, self._slots.count))
             self._saves.update(dict.fromkeys(plan.saves, done))
 
     def is_sound(self, plan: Plan) -> bool:
@@ -238,7 +225,6 @@ class Worker:
                 and self._copier.has_adapter_of(save)
             ]
             self._step = _StepSaves(plan, saves)
-            self._drop_mark = plan.drop_marks.get(self.description.host)
         return self._step
 
     def finish_saves(self, plan: Plan, last: int) -> None:
@@ -252,7 +238,7 @@ class Worker:
         report = self.loads.take_report()
         report.saves = [number for number, done in self._saves.items() if done.done()]
         stored = [self._saves.pop(number).result() for number in report.saves]
-        report.stored_nothing = bool(stored) and stored[-1] == 0
+        report.stored_nothing = bool(stored) and not stored[-1]
         report.answers, report.drops = self._relay.take_answers(), self._take_drops()
         report.verdicts, self._verdicts = self._verdicts, []
         if report.saves or report.ended_loads:
@@ -288,7 +274,9 @@ class Worker:
         if self._copier.host is None and plan.geometries:
             own = [g for g in plan.geometries if g.host == self.description.host]
             self._copier.geometries = {geometry.group: geometry for geometry in own}
-            if self.description.host != plan.geometries[0].host and self._is_first_on_host():
+            ranks = [rank for geometry in own for rank in geometry.first_slots]
+            self._is_first_on_host = self._rank == min(ranks, default=None)
+            if self.description.host != plan.geometries[0].host and self._is_first_on_host:
                 self._reported_drops = Drops()
             try:
                 self._copier.host = Host(self._cache, own, self._label)
@@ -296,11 +284,11 @@ class Worker:
                 self._log.warn("cannot open a namespace: %s", error)
         return self._copier.host
 
-    def _start_save(self, plan: Plan, transfer: Transfer, slots: range) -> Future[int]:
-        """The result is the number of leading blocks that need no more from this rank."""
-        started_s = time.monotonic()
-        self._open(plan)
-        copies = [self._copier.save(*part, slots, self._drop_mark) for part in transfer.parts()]
+    def _start_save(self, step: _StepSaves, slots: range) -> Future[bool]:
+        """The result is whether the first block needs no more from this rank."""
+        started_s, mark = time.monotonic(), step.plan.drop_marks.get(self.description.host)
+        self._open(step.plan)
+        copies = [self._copier.save(n, *blocks, slots, mark) for n, blocks in step.groups.items()]
         sent = self._send_thread.submit(self._send, copies)
         return self._save_thread.submit(self._finish_save, sent, copies, started_s)
 
@@ -310,19 +298,14 @@ class Worker:
             for operation in copy.operations:
                 operation.send()
 
-    def _finish_save(self, sent: Future[None], copies: list[Copy], started_s: float) -> int:
+    def _finish_save(self, sent: Future[None], copies: list[Copy], started_s: float) -> bool:
         try:
             wait([sent])  # If that has failed, so does the wait for the operation.
-            leading, nbytes, is_whole = 0, 0, True
-            for copy in copies:
-                done = self._copier.wait(copy)
-                if is_whole:
-                    leading += done
-                if done < copy.blocks:
-                    is_whole = False
-                nbytes += done * copy.block_bytes
+            done = [(copy, self._copier.wait(copy)) for copy in copies]
             if any(copy.block_bytes for copy in copies):
-                self._record("save", nbytes, time.monotonic() - started_s, not is_whole)
-            return leading
+                nbytes = sum(blocks * copy.block_bytes for copy, blocks in done)
+                has_failed = any(blocks < copy.blocks for copy, blocks in done)
+                self._record("save", nbytes, time.monotonic() - started_s, has_failed)
+            return bool(done) and done[0][1] > 0
         finally:
             self._save_permits.release()
