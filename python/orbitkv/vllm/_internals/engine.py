@@ -82,6 +82,9 @@ def find_engine(shares_media: bool) -> Engine | None:
 
 
 class Engine:
+    _weights: Weights  # from watch() on
+    _experts: ExpertRanks | None = None  # if the checksums lack other data-parallel ranks' experts
+
     def __init__(self, core: Any, shares_media: bool) -> None:
         has_media = core.vllm_config.model_config.multimodal_config is not None
         self._core, self._shares_media = core, shares_media and has_media
@@ -97,6 +100,7 @@ class Engine:
         self._is_in_call = False  # Whether the workers know that the engine goes on stepping.
         self._is_in_loop = False  # Whether the program has run between two steps of a request.
         self._program_call: object = None  # The program has waited in it since the last comparison.
+        self._is_trained = False  # Whether it has had a call that only a trainer makes.
 
     @property
     def scheduler(self) -> Any:
@@ -136,7 +140,7 @@ class Engine:
         """Of each rank, at the start. With `all_experts`, every data-parallel rank must call it."""
         if (quantized, all_experts) not in self._loaded_weights:
             answers = self.ask_workers(_loaded_in_worker, quantized, all_experts)
-            found = [LoadedWeights(*each) for answer in answers for each in answer]
+            found = [each for answer in answers for each in answer]
             self._loaded_weights[quantized, all_experts] = found
         return self._loaded_weights[quantized, all_experts]
 
@@ -149,7 +153,7 @@ class Engine:
     def repositories(self) -> list[Repository]:
         """Those that any rank has loaded. Missing hook: a list in the model's configuration."""
         answers = self.ask_workers(_repositories_in_worker)
-        return list(dict.fromkeys(Repository(*each) for answer in answers for each in answer))
+        return list(dict.fromkeys(each for answer in answers for each in answer))
 
     def holds_kv(self) -> bool:
         """The outputs of an image encoder count if blocks that they go into are shared."""
@@ -177,128 +181,95 @@ class Engine:
         before_reset: Callable[[], None] = lambda: None,
     ) -> None:
         """Reports the engine's calls to `weights`. `drop` serves a client's external reset."""
-        experts = ExpertRanks(self._core, weights) if self._has_unseen_experts() else None
-
-        def before_rpc(method: object, *_args: object, **_kwargs: object) -> None:
-            if method not in _HARMLESS and not weights.is_updating:
-                self._hand_over(self._owner, _writer_of(method))
-                # A rank with experts is never idle for certain: it runs steps for the others.
-                if method not in _UNSHARED and not experts:
-                    self._is_exposed = True
-            self._may_share_memory |= method not in (*_HARMLESS, *_UNSHARED)
-
-        def after_rpc(failed: bool, method: object, *_args: object, **_kwargs: object) -> None:
-            writer = Writer.UPDATE if weights.is_updating else _writer_of(method)
-            report_rpc(failed, method)
-            if method not in _HARMLESS and not weights.is_updating:
-                self._hand_over(writer, self._owner)
-                if self._is_server:  # Its last request may have ended during an update.
-                    after_step()
-
-        def report_rpc(failed: bool, method: object) -> None:
-            if method in _BEGIN_UPDATE and failed:  # No update is open, unless an earlier one.
-                weights.replaced()
-            elif method in _BEGIN_UPDATE:
-                weights.begin_update()
-            elif method in _END_UPDATE:
-                self._end_update(weights)
-            elif method in _WHOLE_UPDATE:
-                weights.begin_update()
-                self._end_update(weights)
-            elif method in _HARMLESS:
-                return
-            elif self._has_unseen_experts() and not weights.is_updating:
-                weights.begin_update()
-                self._end_update(weights)
-            else:
-                weights.touched()
-
-        def after_naming(failed: bool, weight_version: str) -> None:
-            if failed or weight_version == _NO_VERSION:
-                return
-            if experts:
-                experts.name(weight_version)
-            else:
-                weights.name(weight_version)
-                weights.verify()
-
-        def before_pass() -> None:
-            if self._is_exposed and not weights.is_updating:
-                self._look_for_writes(weights)
-
-        def before_step() -> None:
-            if not self._is_server or self.scheduler.get_num_unfinished_requests():
-                before_pass()
-            if experts:
-                experts.poll()
-
-        def after_step(*_args: object, **_kwargs: object) -> None:
-            if self._program_call is None or weights.is_updating:
-                return
-            is_idle = not self.scheduler.get_num_unfinished_requests()
-            # The program's call may end with its first step, or else with its last request.
-            if is_idle or not self._is_in_call:
-                self._hand_over(Writer.ENGINE, Writer.PROGRAM, is_idle)
-            if is_idle:
-                self._program_call = None  # It keeps the program's variables alive.
-                self._is_in_loop = False
-
-        def after_abort(failed: bool, *_args: object, **_kwargs: object) -> None:
-            """A stop string ends a request after its step."""
-            if self._program_call is outermost_call("vllm", "orbitkv") and self._is_in_call:
-                after_step(failed)
-            if not self.scheduler.get_num_unfinished_requests():
-                self._end_loop()
-
-        def before_sleep_or_wake_up(*_args: object, **_kwargs: object) -> None:
-            owner = Writer.UPDATE if weights.is_updating else self._owner
-            self._hand_over(owner, owner)
-
-        def after_wake_up(*_args: object, **_kwargs: object) -> None:
-            """A deep sleep discards the weights."""
-            self._hand_over(Writer.UPDATE, self._owner)
-            weights.touched()
-
-        def note_request(*_args: object, **_kwargs: object) -> None:
-            self._has_new_requests = True
+        self._weights, parallel = weights, self._core.vllm_config.parallel_config
+        if parallel.is_moe_model and parallel.data_parallel_size > 1:
+            self._experts = ExpertRanks(self._core, weights)
 
         def begin_reset(*_args: object, **_kwargs: object) -> None:
             """A trainer in the engine's process writes to the model directly, and then resets."""
             before_reset()
             weights.touched()
 
-        self._wrap("collective_rpc", after_rpc, before_rpc)
-        self._wrap("set_weight_version", after_naming)
-        self._wrap("reset_prefix_cache", lambda *_args, **_kwargs: weights.verify(), begin_reset)
+        self._wrap("collective_rpc", self._before_rpc, self._after_rpc)
+        self._wrap("set_weight_version", after=self._after_naming)
+        self._wrap("reset_prefix_cache", begin_reset, lambda *_args, **_kwargs: weights.verify())
         if self._shares_media:
-            self._wrap("reset_encoder_cache", lambda _failed: weights.verify())
-        self._wrap("sleep", before=before_sleep_or_wake_up)
-        self._wrap("wake_up", after_wake_up, before_sleep_or_wake_up)
+            self._wrap("reset_encoder_cache", after=lambda _failed: weights.verify())
+        self._wrap("sleep", self._before_sleep_or_wake_up)
+        self._wrap("wake_up", self._before_sleep_or_wake_up, self._after_wake_up)
         if self._is_server:
-            self._wrap("pause_scheduler", after_step)  # No step need follow it.
+            self._wrap("pause_scheduler", after=self._after_step)  # No step need follow it.
             if hasattr(self._core, "_probe_forward"):
-                self._wrap("_probe_forward", after_step, before_pass)
+                self._wrap("_probe_forward", self._look_for_writes, self._after_step)
         else:
-            self._wrap("add_request", note_request)
-            self._wrap("abort_requests", after_abort)
-            self._wrap("shutdown", before=self._end_loop)
+            self._wrap("add_request", after=self._note_request)
+            self._wrap("abort_requests", after=self._after_abort)
+            self._wrap("shutdown", self._end_loop)
         if drop:
-            self._drop_when_asked(weights, drop)
-        self._wrap("step", after_step, before_step)
-        self._wrap("step_with_batch_queue", after_step, before_step)
+            self._drop_when_asked(drop)
+        self._wrap("step", self._before_step, self._after_step)
+        self._wrap("step_with_batch_queue", self._before_step, self._after_step)
 
-    def _drop_when_asked(self, weights: Weights, drop: Callable[[], bool]) -> None:
+    # Calls that can change the weights.
+
+    def _before_rpc(self, method: object, *_args: object, **_kwargs: object) -> None:
+        if method in _HARMLESS:
+            return
+        if not self._weights.is_updating:
+            self._hand_over(self._owner, _writer_of(method))
+            # A rank with experts is never idle for certain: it runs steps for the others.
+            if method not in _UNSHARED and not self._experts:
+                self._is_exposed = True
+        if method not in _UNSHARED:
+            self._may_share_memory = True
+
+    def _after_rpc(self, failed: bool, method: object, *_args: object, **_kwargs: object) -> None:
+        if method in _HARMLESS:
+            return
+        weights = self._weights
+        writer = Writer.UPDATE if weights.is_updating else _writer_of(method)
+        if method in _BEGIN_UPDATE and failed:  # No update is open, unless an earlier one.
+            weights.replaced()
+        elif method in _BEGIN_UPDATE:
+            weights.begin_update()
+        elif method in _END_UPDATE:
+            self._end_update()
+        elif method in _WHOLE_UPDATE or (self._experts and not weights.is_updating):
+            weights.begin_update()
+            self._end_update()
+        else:
+            weights.touched()
+        if not weights.is_updating:
+            self._hand_over(writer, self._owner)
+            if self._is_server:  # Its last request may have ended during an update.
+                self._after_step()
+
+    def _end_update(self) -> None:
+        self._weights.end_update()
+        if self._experts:
+            self._weights.make_private()
+
+    def _after_naming(self, failed: bool, weight_version: str) -> None:
+        if failed or weight_version == _NO_VERSION:
+            return
+        if self._experts:
+            self._experts.name(weight_version)
+        else:
+            self._weights.name(weight_version)
+            self._weights.verify()
+
+    def _before_sleep_or_wake_up(self, *_args: object, **_kwargs: object) -> None:
+        owner = Writer.UPDATE if self._weights.is_updating else self._owner
+        self._hand_over(owner, owner)
+
+    def _after_wake_up(self, *_args: object, **_kwargs: object) -> None:
+        """A deep sleep discards the weights."""
+        self._hand_over(Writer.UPDATE, self._owner)
+        self._weights.touched()
+
+    def _drop_when_asked(self, drop: Callable[[], bool]) -> None:
         """A trainer makes the same call after each wake-up, when other engines use the blocks."""
-        reset, is_trained = self._core.reset_prefix_cache, False
-
-        def note_training(*_args: object, **_kwargs: object) -> None:
-            nonlocal is_trained
-            is_trained = True
-
-        def note_adapter(*_args: object, **_kwargs: object) -> None:
-            """A server loads the adapters of --lora-modules before its first step."""
-            if self.scheduler.current_step > 0:
-                note_training()
+        reset = self._core.reset_prefix_cache
 
         @functools.wraps(reset)
         def reset_and_drop(*args: object, **kwargs: object) -> bool:
@@ -306,21 +277,61 @@ class Engine:
             given = inspect.signature(reset).bind(*args, **kwargs).arguments
             if not has_succeeded or not given.get("reset_connector") or self.is_paused():
                 return has_succeeded
-            if is_trained or not weights.is_original:
+            if self._is_trained or not self._weights.is_original:
                 _logger.info("%s", KEEPS_BLOCKS)
                 return True
             return drop()
 
         for name in "sleep", "wake_up", "remove_lora":
-            self._wrap(name, note_training)
-        self._wrap("add_lora", note_adapter)
+            self._wrap(name, after=self._note_training)
+        self._wrap("add_lora", after=self._note_adapter)
         self._core.reset_prefix_cache = reset_and_drop
 
-    def _look_for_writes(self, weights: Weights) -> None:
+    def _note_training(self, *_args: object, **_kwargs: object) -> None:
+        self._is_trained = True
+
+    def _note_adapter(self, *_args: object, **_kwargs: object) -> None:
+        """A server loads the adapters of --lora-modules before its first step."""
+        if self.scheduler.current_step > 0:
+            self._is_trained = True
+
+    # Steps, between which a program can write to the model.
+
+    def _note_request(self, *_args: object, **_kwargs: object) -> None:
+        self._has_new_requests = True
+
+    def _before_step(self) -> None:
+        if not self._is_server or self.scheduler.get_num_unfinished_requests():
+            self._look_for_writes()
+        if self._experts:
+            self._experts.poll()
+
+    def _after_step(self, *_args: object, **_kwargs: object) -> None:
+        if self._program_call is None or self._weights.is_updating:
+            return
+        is_idle = not self.scheduler.get_num_unfinished_requests()
+        # The program's call may end with its first step, or else with its last request.
+        if is_idle or not self._is_in_call:
+            self._hand_over(Writer.ENGINE, Writer.PROGRAM, is_idle)
+        if is_idle:
+            self._program_call = None  # It keeps the program's variables alive.
+            self._is_in_loop = False
+
+    def _after_abort(self, *_args: object, **_kwargs: object) -> None:
+        """A stop string ends a request after its step."""
+        if self._program_call is outermost_call("vllm", "orbitkv") and self._is_in_call:
+            self._after_step()
+        if not self.scheduler.get_num_unfinished_requests():
+            self._end_loop()
+
+    def _look_for_writes(self) -> None:
         """Once for each call of the program, such as generate(), and not in each of its steps.
 
         In a server, a call lasts until the engine is idle or paused.
         """
+        weights = self._weights
+        if not self._is_exposed or weights.is_updating:
+            return
         call = self._core if self._is_server else outermost_call("vllm", "orbitkv")
         if call is self._program_call:
             if not self._is_in_call:
@@ -358,21 +369,11 @@ class Engine:
     def _is_asleep(self) -> bool:
         return "weights" in self._core.model_executor.sleeping_tags
 
-    def _end_update(self, weights: Weights) -> None:
-        weights.end_update()
-        if self._has_unseen_experts():
-            weights.make_private()
-
-    def _has_unseen_experts(self) -> bool:
-        """The checksums lack the experts of the other data-parallel ranks."""
-        parallel = self._core.vllm_config.parallel_config
-        return bool(parallel.is_moe_model and parallel.data_parallel_size > 1)
-
     def _wrap(
         self,
         name: str,
-        after: Callable[..., None] = lambda *_args, **_kwargs: None,
         before: Callable[..., None] = lambda *_args, **_kwargs: None,
+        after: Callable[..., None] = lambda *_args, **_kwargs: None,
     ) -> None:
         """Both get the call's arguments. `after` first gets whether it has raised."""
         method = getattr(self._core, name)
@@ -401,18 +402,16 @@ def _writer_of(method: object) -> Writer:
     return Writer.PROGRAM
 
 
-def _loaded_in_worker(
-    worker: Any, quantized: bool, all_experts: bool
-) -> list[tuple[str, str | None, bool]]:
+def _loaded_in_worker(worker: Any, quantized: bool, all_experts: bool) -> list[LoadedWeights]:
     models = models_of(worker)
     found, hidden = loaded_checksum(models, quantized)
-    own = found.hex(), hidden, len(models) > 1
+    own = LoadedWeights(found.hex(), hidden, len(models) > 1)
     return from_expert_ranks(own) if all_experts else [own]
 
 
-def _repositories_in_worker(worker: Any) -> list[tuple[str, str | None, str, str]]:
+def _repositories_in_worker(worker: Any) -> list[Repository]:
     return [
-        (source.model_or_path, source.revision, source.subfolder or "", source.prefix)
+        Repository(source.model_or_path, source.revision, source.subfolder or "", source.prefix)
         for model in models_of(worker)
         for source in getattr(model, "secondary_weights", ())
     ]
