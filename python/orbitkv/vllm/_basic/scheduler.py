@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import array
+import enum
 import hashlib
 import itertools
+import logging
 import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
@@ -12,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from ..._adapter.drops import DropWatch
 from ..._adapter.reasons import Reason
-from ..._adapter.request_line import Stop, never_raises
+from ..._adapter.request_line import RequestLine, Stop, never_raises
 from ..._client.cache import Keys, SetOperation
 from ..._client.chains import Chain
 from ..._client.errors import Error, RateLimitedLog
@@ -21,7 +23,6 @@ from .._common.options import ConnectorOptions
 from .._common.request_params import max_load_tokens, max_offload_tokens
 from .checks import PlainRequests
 from .messages import Plan, Transfer
-from .request_log import RequestLog
 
 if TYPE_CHECKING:
     from vllm.v1.core.block_pool import BlockPool
@@ -31,18 +32,37 @@ if TYPE_CHECKING:
 _MAX_LEASES = 8
 _MAX_SAVES = 256
 
+_logger = logging.getLogger("vllm.orbitkv.requests")
+
+
+class _State(enum.Enum):
+    NEW = enum.auto()
+    LOADING = enum.auto()  # It has had a load, and no step yet.
+    HAS_RUN = enum.auto()
+
 
 @dataclass
 class _Tracked:
     request: Request
-    keys: list[bytes]  # The first stands for the cache salt, and the others for one block each.
+    # The first stands for the cache salt, and the others for one block each. Only a plain request
+    # has any.
+    keys: list[bytes]
+    line: RequestLine
+    state: _State = _State.NEW
+    table: Sequence[KVCacheBlock] = ()  # vLLM's own list, which grows with the request
     lease: SetOperation | None = None
     leased: range = range(0)  # blocks
     deadline_s: float = 0
     found: int | None = None  # the blocks that the lease has, once it has ended
     has_timed_out: bool = False
-    own_blocks: int = 0  # of vLLM's own hit, when it last asked
+    own_hit: int = 0  # when vLLM last asked before the request's first step
     saved_blocks: int = 0
+    waits_since_s: float | None = None  # for its lease or its load
+
+    def end_wait(self) -> None:
+        if self.waits_since_s is not None:
+            self.line.wait_s += time.monotonic() - self.waits_since_s
+            self.waits_since_s = None
 
 
 @dataclass
@@ -65,33 +85,26 @@ class Scheduler:
         self._cache = options.connect_and_watch("scheduler", options.report_connection)
         self._namespace = options.label.open(self._cache, identity, slot_bytes)
         self._pool, self._drops = pool, DropWatch(self._cache, [self._namespace])
-        # vLLM's own lists, which grow with the requests.
-        self._tables: dict[str, Sequence[KVCacheBlock]] = {}
         self._older_than_drop: set[str] = set()  # Such a request's blocks may not be saved.
         self._plan, self._log = Plan(identity, slot_bytes), RateLimitedLog()
-        self._requests: dict[str, _Tracked] = {}  # only the plain ones
+        self._requests: dict[str, _Tracked] = {}
         # All requests without blocks, in vLLM's order. Each has the last step that we deferred it.
         self._waiting: dict[str, int] = {}
         self._step = 1
-        self._admitted: dict[str, Request] = {}  # at any time
         self._leases: set[str] = set()
-        self._unrun: set[str] = set()  # They have had a load, and no step yet.
-        self._has_failure = False  # among those
-        self._prefilling: dict[str, Sequence[KVCacheBlock]] = {}
+        self._has_failure = False  # among the requests that are LOADING
+        self._prefilling: dict[str, _Tracked] = {}
         self.saves: dict[int, _Save] = {}
         self._numbers = itertools.count()
-        self._request_log = RequestLog(block_tokens)
-        self._uncounted: dict[str, int] = {}  # Until its first step, each request has its own hit.
 
     def add(self, request: Request) -> None:
-        if not self._waiting and not self._admitted:
+        if not self._requests:
             self._plan.follows_idleness = True
-        self._waiting[request.request_id] = 0
-        self._request_log.add(request)
-        self._uncounted[request.request_id] = 0
+        name, keys = request.request_id, []
         if request in self._plain:
-            salt = hashlib.sha256(repr(request.cache_salt).encode()).digest()
-            self._requests[request.request_id] = _Tracked(request, [salt])
+            keys.append(hashlib.sha256(repr(request.cache_salt).encode()).digest())
+        line = RequestLine(name, request.num_prompt_tokens, block_tokens=self._size)
+        self._requests[name], self._waiting[name] = _Tracked(request, keys, line), 0
 
     def _keys(self, tracked: _Tracked, blocks: range) -> Chain:
         """vLLM's own hashes may differ from process to process."""
@@ -107,39 +120,41 @@ class Scheduler:
 
     def match(self, request: Request, own_hit: int) -> int | None:
         """The tokens to load, or None if vLLM must ask again."""
-        tokens = self._match(request, own_hit)
-        if request.request_id in self._uncounted:
-            self._uncounted[request.request_id] = own_hit
+        tracked = self._requests[request.request_id]
+        tokens = self._match(tracked, own_hit)
         if tokens is None:
             self._waiting[request.request_id] = self._step
-        if request.request_id in self._request_log:
-            self._log_answer(request, own_hit, own_hit + (tokens or 0))
+        if tracked.state is not _State.HAS_RUN:
+            tracked.own_hit = own_hit
+            if _logger.isEnabledFor(logging.DEBUG):
+                self._log_answer(tracked, own_hit + (tokens or 0))
         return tokens
 
     @never_raises
-    def _log_answer(self, request: Request, own_hit: int, cached: int) -> None:
-        name, sources = request.request_id, b""
-        stop: Stop | Reason = Stop.ENGINE_CHOICE  # Basic mode has no declined tokens.
-        tracked = self._requests.get(name)
-        if tracked and tracked.lease and tracked.found is not None:
-            sources = tracked.lease.sources()[0][own_hit // self._size - tracked.leased.start :]
+    def _log_answer(self, tracked: _Tracked, cached: int) -> None:
+        """vLLM may ask again before it admits the request, and does after a discarded load."""
+        request, line = tracked.request, tracked.line
+        line.stop, line.sources = Stop.ENGINE_CHOICE, b""  # Basic mode has no declined tokens.
+        if tracked.lease and tracked.found is not None:
+            first = tracked.own_hit // self._size - tracked.leased.start
+            line.sources = tracked.lease.sources()[0][first:]
             end = tracked.leased.start + tracked.found
             if end < tracked.leased.stop and end * self._size <= cached:
-                stop = _why_short(tracked.lease, tracked.has_timed_out)
+                line.stop = _why_short(tracked.lease, tracked.has_timed_out)
         if request.num_tokens <= self._size:
-            stop = Reason.SHORT_PROMPT
+            line.stop = Reason.SHORT_PROMPT
         elif request.num_tokens - cached <= self._size:
-            stop = Stop.COMPLETE
-        self._request_log.answer(name, own_hit, stop, sources)
+            line.stop = Stop.COMPLETE
 
-    def _match(self, request: Request, own_hit: int) -> int | None:
-        name, tracked = request.request_id, self._requests.get(request.request_id)
+    def _match(self, tracked: _Tracked, own_hit: int) -> int | None:
+        request, name = tracked.request, tracked.request.request_id
         # vLLM reserves room for a failed load until its request runs. A load that does not fit
         # beside that would stop the queue forever, but a request that loads nothing ignores it.
-        self._has_failure &= bool(self._unrun)
-        if tracked is None or name in self._admitted or self._has_failure:
+        if self._has_failure:
+            self._has_failure = any(r.state is _State.LOADING for r in self._requests.values())
+        if not tracked.keys or tracked.state is not _State.NEW or self._has_failure:
             return 0
-        first = tracked.own_blocks = own_hit // self._size
+        first = own_hit // self._size
         last = min(request.num_tokens - 1, own_hit + max_load_tokens(request)) // self._size
         if own_hit % self._size or first >= last or not self._may_load(request):
             return 0
@@ -159,7 +174,7 @@ class Scheduler:
         if found is None:
             return None
         tracked.found = found
-        self._request_log.end_wait(name)
+        tracked.end_wait()
         tokens = (min(tracked.leased.start + found, last) - first) * self._size
         if tokens < max(self._options.min_load_tokens, 1):
             return 0
@@ -182,7 +197,7 @@ class Scheduler:
             tracked.leased, tracked.deadline_s = blocks, time.monotonic() + timeout_s
             tracked.found, tracked.has_timed_out = None, False
             self._leases.add(tracked.request.request_id)
-            self._request_log.begin_wait(tracked.request.request_id)
+            tracked.waits_since_s = time.monotonic()
             if may_wait:  # An answer now saves the request a step.
                 return tracked.lease.wait(self._options.scheduler_wait_s)
         if time.monotonic() >= tracked.deadline_s:
@@ -192,40 +207,45 @@ class Scheduler:
 
     def _release(self, name: str) -> None:
         self._leases.discard(name)
-        if (tracked := self._requests.get(name)) and tracked.lease:
+        tracked = self._requests[name]
+        if tracked.lease:
             tracked.lease.close()
             tracked.lease, tracked.leased = None, range(0)
 
     def requeue(self, preempted: Iterable[str]) -> None:
         """vLLM puts them behind the requests that it has skipped, and ahead of the others."""
-        requests = (self._admitted.get(name) for name in preempted)
-        if again := [(r.request_id, 0) for r in requests if r and r.status.name == "PREEMPTED"]:
+        requests = (self._requests[name].request for name in preempted if name in self._requests)
+        if again := [(r.request_id, 0) for r in requests if r.status.name == "PREEMPTED"]:
             queue = list(self._waiting.items())
             skipped = max((n + 1 for n, (_, step) in enumerate(queue) if step), default=0)
             self._waiting = dict(queue[:skipped] + again + queue[skipped:])
 
     def admit(self, request: Request, table: Sequence[KVCacheBlock], tokens: int) -> None:
-        name = request.request_id
+        """After a load, vLLM admits the request again, without tokens."""
+        name, tracked = request.request_id, self._requests[request.request_id]
         self._waiting.pop(name, None)
-        self._admitted[name] = request
         self._note_table(name, table)
         self._plan.starts_requests = True
-        self._request_log.admit(request, tokens)
-        if not tokens:
-            self._plan.starts_prefills = True
-            if (own_hit := self._uncounted.pop(name, None)) is not None:
-                loaded = max(request.num_computed_tokens - own_hit, 0)
-                self._cache.count_prefill(request.num_prompt_tokens, own_hit, loaded)
-            self._unrun.discard(name)
-            self._release(name)
-            if name in self._requests:
-                self._prefilling[name] = table
+        tracked.end_wait()
+        if tokens:
+            assert tracked.state is _State.NEW
+            tracked.state, tracked.line.loaded = _State.LOADING, tokens
+            tracked.waits_since_s = time.monotonic()
+            blocks = range(tracked.own_hit // self._size, (tracked.own_hit + tokens) // self._size)
+            ids = [table[index].block_id for index in blocks]
+            self._plan.loads[name] = Transfer(self._keys(tracked, blocks), ids)
             return
-        tracked = self._requests[name]
-        blocks = range(tracked.own_blocks, tracked.own_blocks + tokens // self._size)
-        ids = [table[index].block_id for index in blocks]
-        self._plan.loads[name] = Transfer(self._keys(tracked, blocks), ids)
-        self._unrun.add(name)
+        if tracked.state is not _State.HAS_RUN:
+            tracked.state = _State.HAS_RUN
+            # After a failure, vLLM has lowered this count to what it keeps.
+            kept = max(request.num_computed_tokens - tracked.own_hit, 0)
+            self._cache.count_prefill(request.num_prompt_tokens, tracked.own_hit, kept)
+            if kept < tracked.line.loaded:
+                tracked.line.loaded, tracked.line.stop = kept, Stop.LOAD_FAILED
+        self._plan.starts_prefills = True
+        self._release(name)
+        if tracked.keys:
+            self._prefilling[name] = tracked
 
     # Drops.
 
@@ -233,37 +253,42 @@ class Scheduler:
         """Any block in vLLM's cache may have been computed from a dropped one."""
         before = self._drops.known.last
         if self._drops.follow() and self._drops.known.last > before:
-            self._older_than_drop = set(self._tables)
+            self._older_than_drop = {
+                name for name, each in self._requests.items() if each.state is not _State.NEW
+            }
             self._cancel_new_saves()
             evict_all(self._pool)
 
     def _note_table(self, name: str, table: Sequence[KVCacheBlock]) -> None:
         """vLLM goes on caching the blocks of older requests, so this one may have got some."""
-        older = {block.block_id for each in self._older_than_drop for block in self._tables[each]}
+        older = {block for each in self._older_than_drop for block in self._blocks_of(each)}
         if shared := older.intersection(block.block_id for block in table):
             self._pool.evict_blocks(shared)
             self._older_than_drop.add(name)
         self._evict_if_older(name)  # It may have had other blocks before a preemption.
-        self._tables[name] = table
+        self._requests[name].table = table
+
+    def _blocks_of(self, name: str) -> set[int]:
+        return {block.block_id for block in self._requests[name].table}
 
     def _evict_if_older(self, name: str) -> None:
         if name in self._older_than_drop:
-            self._pool.evict_blocks({block.block_id for block in self._tables.get(name, ())})
+            self._pool.evict_blocks(self._blocks_of(name))
 
     def end_loads(self, names: set[str], has_failure: bool) -> None:
         self._has_failure |= has_failure
-        for name in names:
+        for name in names & self._requests.keys():
             self._release(name)
-            self._request_log.end_wait(name)
+            self._requests[name].end_wait()
 
     # Saves. They hold no blocks, so that vLLM can always reset its prefix cache.
 
     def save_prompts(self) -> None:
         """Call it between two steps. A request that has sampled a token has computed its prompt."""
-        for name in list(self._prefilling):
-            tracked = self._requests[name]
+        for name, tracked in list(self._prefilling.items()):
             if tracked.request.num_tokens > tracked.request.num_prompt_tokens:
-                self._save(tracked, self._prefilling.pop(name))
+                del self._prefilling[name]
+                self._save(tracked, tracked.table)
 
     def _save(self, tracked: _Tracked, table: Sequence[KVCacheBlock]) -> None:
         """Only blocks that vLLM offers to other requests, under this request's hashes."""
@@ -288,19 +313,18 @@ class Scheduler:
                 del self.saves[number]
 
     def remove(self, request: Request, table: Sequence[KVCacheBlock]) -> None:
-        name = request.request_id
-        has_sampled = request.status.name in ("FINISHED_STOPPED", "FINISHED_LENGTH_CAPPED")
-        if name in self._requests and has_sampled:
-            self._save(self._requests[name], table)
+        name, tracked = request.request_id, self._requests.get(request.request_id)
+        if tracked is None:
+            return
+        if tracked.keys and request.status.name in ("FINISHED_STOPPED", "FINISHED_LENGTH_CAPPED"):
+            self._save(tracked, table)
         self._release(name)
-        self._unrun.discard(name)
-        self._request_log.finish(name)
-        self._uncounted.pop(name, None)
         self._evict_if_older(name)
         self._older_than_drop.discard(name)
-        self._tables.pop(name, None)
-        for requests in self._requests, self._waiting, self._admitted, self._prefilling:
+        for requests in self._requests, self._waiting, self._prefilling:
             requests.pop(name, None)
+        if _logger.isEnabledFor(logging.DEBUG):
+            _log_line(tracked)
 
     def stop(self) -> None:
         """It starts no more transfers. Those that the workers have still end."""
@@ -327,6 +351,15 @@ class Scheduler:
 
     def close(self) -> None:
         self._cache.close()
+
+
+@never_raises
+def _log_line(tracked: _Tracked) -> None:
+    tracked.end_wait()
+    tracked.line.engine_hit = tracked.own_hit
+    if tracked.state is not _State.HAS_RUN:
+        tracked.line.loaded, tracked.line.stop = 0, Stop.CANCELLED
+    tracked.line.log(_logger)
 
 
 def _why_short(lease: SetOperation, has_timed_out: bool) -> Stop:
