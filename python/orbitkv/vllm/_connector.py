@@ -492,7 +492,7 @@ class OrbitKVConnector(off.AnyMode):
 
     def restore_kv_caches(self) -> None:
         if isinstance(self._side, Worker):
-            self._side.reregister()
+            self._side.slots.reregister()
 
     def get_handshake_metadata(self) -> Rank:
         return self._worker.description

@@ -225,7 +225,7 @@ class Rank:
     def halve_blocks(self):
         """From now on a block is two stored ones, as large portable blocks are."""
         self.geometry.parts = 2
-        self.worker._slots.stored_ids = lambda ids: [2 * i + part for i in ids for part in (0, 1)]
+        self.worker.slots.stored_ids = lambda ids: [2 * i + part for i in ids for part in (0, 1)]
 
     def begin_slow_loads(self, count, keys, ids):
         load = transfer(keys, ids)
@@ -277,7 +277,7 @@ class Rank:
         assert old.address != self.memory.address
         for tensor in self.tensors.values():
             tensor.memory = self.memory
-        self.worker.reregister()
+        self.worker.slots.reregister()
 
 
 if __name__ == "__main__":

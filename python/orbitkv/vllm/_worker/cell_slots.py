@@ -46,14 +46,14 @@ class CellSlots(Slots):
         self,
         cache: Cache,
         vllm_config: VllmConfig,
+        options: Options,
         kv_caches: dict[str, torch.Tensor],
         kv_cache_config: KVCacheConfig,
-        mode: str,
         rank: RankId,
     ) -> None:
-        super().__init__(cache, vllm_config, kv_caches, kv_cache_config, by_layer=False)
-        self._mode, self._rank = mode, rank
-        self._parts = stored_parts(mode, vllm_config.cache_config.block_size)
+        super().__init__(cache, vllm_config, options, kv_caches, kv_cache_config, rank)
+        self._mode = options.share
+        self._parts = stored_parts(self._mode, vllm_config.cache_config.block_size)
         self._model = model_of_worker()
         self._layers = [
             self._describe_layer(group, index)
@@ -61,19 +61,17 @@ class CellSlots(Slots):
             for index in indexes
         ]
         if len({layer.number for layer in self._layers}) < len(self._layers):
-            refuse(mode, "several caches in one layer, such as an index cache")
+            refuse(self._mode, "several caches in one layer, such as an index cache")
         self._ids_in_block = self._count_ids_in_block()
 
-    def describe(self, options: Options) -> Rank:
-        return dataclasses.replace(super().describe(options), layers=self._layers)
+    def describe(self) -> Rank:
+        return dataclasses.replace(super().describe(), layers=self._layers)
 
-    def _arrange(
-        self, pieces: list[Piece], geometry: Geometry, rank: RankId, slots: range
-    ) -> list[Layout]:
+    def _arrange(self, geometry: Geometry, slots: range) -> list[Layout]:
         cells: dict[Cell, Piece] = {}
         for index in self._group_layers[geometry.group]:
-            cells.update(self._cells_of(self._layers[index], pieces[index]))
-        return layouts_of(cells, geometry.runs[rank])
+            cells.update(self._cells_of(self._layers[index], self.memory.pieces[index]))
+        return layouts_of(cells, geometry.runs[self.rank])
 
     def stored_ids(self, block_ids: list[int]) -> list[int]:
         return [i * self._ids_in_block + part for i in block_ids for part in range(self._parts)]
@@ -82,8 +80,7 @@ class CellSlots(Slots):
         """If a block has several parts, the ids count cells, so that each part has one."""
         if self._parts == 1:
             return 1
-        assert self._memory is not None
-        pairs = zip(self._memory.pieces, self._layers, strict=True)
+        pairs = zip(self.memory.pieces, self._layers, strict=True)
         strides_in_cells = {divmod(piece.stride or 0, layer.cell_bytes) for piece, layer in pairs}
         count, remainder = min(strides_in_cells)
         if len(strides_in_cells) > 1 or remainder != 0:
@@ -100,7 +97,6 @@ class CellSlots(Slots):
         }
 
     def _describe_layer(self, group: int, index: int) -> Layer:
-        assert self._memory is not None
         name, tensor = list(self._tensors.items())[index]
         module = self._config.compilation_config.static_forward_context.get(name)
         spec = layer_specs(self._cache_config.kv_cache_groups[group]).get(name)
@@ -116,7 +112,7 @@ class CellSlots(Slots):
             prove_order(module, tensor)
         ranks = self._config.parallel_config.tensor_parallel_size
         heads, total = heads_of_rank(
-            self._mode, spec.num_kv_heads, model_heads, self._rank[1], ranks
+            self._mode, spec.num_kv_heads, model_heads, self.rank[1], ranks
         )
         contents = {
             "kernel": kernel,
@@ -126,7 +122,7 @@ class CellSlots(Slots):
             "shape": tuple(tensor.shape[-2:]),
             "scales": self._scales(module) if tensor.element_size() == 1 else None,
         }
-        cell_bytes = self._memory.pieces[index].nbytes // len(heads) // self._parts
+        cell_bytes = self.memory.pieces[index].nbytes // len(heads) // self._parts
         return Layer(group, number, heads, cell_bytes, contents)
 
     def _check_heads_are_apart(self, kernel: str, spec: Any, tensor: torch.Tensor) -> None:

@@ -14,7 +14,7 @@ from ..._client.errors import Error, RateLimitedLog
 from ..._client.layout import Layout
 from .._common.adapters import LoadedAdapters
 from .._common.hosts import Host
-from .._common.messages import MARKS, Geometry, RankId, Transfer
+from .._common.messages import MARKS, Geometry, Transfer
 from .checks import Check
 from .slots import Slots
 
@@ -48,11 +48,11 @@ class Copier:
     Until the worker has set `host`, every copy fails.
     """
 
-    def __init__(self, rank: RankId, slots: Slots, adapters: LoadedAdapters | None) -> None:
+    def __init__(self, slots: Slots, adapters: LoadedAdapters | None) -> None:
         self.slots = slots
         self.host: Host | None = None
         self.geometries: dict[int, Geometry] = {}  # by group
-        self._rank, self._adapters = rank, adapters
+        self._rank, self._adapters = slots.rank, adapters
         self._log = RateLimitedLog()
 
     def has_adapter_of(self, transfer: Transfer) -> bool:
@@ -108,7 +108,7 @@ class Copier:
         blocks = self.host.namespaces[geometry.group]
         keys, stored_ids = geometry.stored_keys(hashes), self.slots.stored_ids(ids)
         try:
-            for layout in self.slots.layouts(geometry, self._rank, slots):
+            for layout in self.slots.layouts(geometry, slots):
                 copy.operations.append(start(blocks, keys, layout, stored_ids))
         except Error as error:
             self._log.warn("cannot start a transfer: %s", error)

@@ -225,7 +225,7 @@ class Loads:
         return sorted(stages, key=lambda stage: stage[2].start)
 
     def _count_runs_of_slots(self, sizes: list[int]) -> int:
-        if not any(sizes) or not self._trusts_hooks or self._slots.staging_reason():
+        if not any(sizes) or not self._trusts_hooks or self._slots.memory.staging_reason():
             return 1
         most = sum(sizes) * self._block_bytes // _MIN_STAGE_BYTES
         count = min(most, 2 * _RUNS if most >= 8 * _RUNS else _RUNS, self._slots.count)

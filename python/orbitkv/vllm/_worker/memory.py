@@ -59,7 +59,7 @@ class Memory:
         self._registrations: list[Registration] = []
         self._staging_reason: str | None = None
         self._next_check_s = 0.0
-        self.pieces = []
+        self.pieces: list[Piece] = []
         buffers: dict[int, torch.Tensor] = {}
         for tensor, kernel_view in zip(tensors, kernel_views, strict=True):
             storage = tensor.untyped_storage()
@@ -80,5 +80,7 @@ class Memory:
         return self._staging_reason
 
     def close(self) -> None:
-        for registration in self._registrations:
-            registration.close()
+        """Afterwards it has no pieces, which would keep the memory alive."""
+        while self._registrations:
+            self._registrations.pop().close()
+        self.pieces = []

@@ -85,16 +85,12 @@ class Worker:
         record: Callable[[str, int, float, bool], None],
         adapters: LoadedAdapters | None = None,
     ) -> None:
-        self._rank, self._cache, self._label = _own_rank(), cache, options.label
-        if options.share == EXACT:
-            self._slots = Slots(cache, vllm_config, kv_caches, kv_cache_config)
-        else:
-            self._slots = CellSlots(
-                cache, vllm_config, kv_caches, kv_cache_config, options.share, self._rank
-            )
-        self.description = self._slots.describe(options)
+        self._cache, self._label = cache, options.label
+        kind = Slots if options.share == EXACT else CellSlots
+        self.slots = kind(cache, vllm_config, options, kv_caches, kv_cache_config, _own_rank())
+        self.description = self.slots.describe()
         self._record, self._adapters = record, adapters
-        self._copier = Copier(self._rank, self._slots, adapters)
+        self._copier = Copier(self.slots, adapters)
         block_bytes = sum(self.description.slot_bytes)
         self.loads = Loads(self._copier, block_bytes, fails_by_block(kv_cache_config), record)
         self._relay = Relay()
@@ -113,19 +109,12 @@ class Worker:
         self._started_plan: Plan | None = None
         self._log = RateLimitedLog()
         self._staging_reason: str | None = None
-        self._verifies_loads = options.gpu_checksums
-        self.reregister()
 
     def unregister(self) -> None:
-        """Lets vLLM free or remap GPU memory. Transfers miss until reregister()."""
+        """Lets vLLM free or remap GPU memory. Transfers miss until Slots.reregister()."""
         wait(self._saves.values())
         self.loads.forget_memory()
-        self._slots.unregister()
-
-    def reregister(self) -> None:
-        self._slots.reregister()
-        if self._verifies_loads:
-            self._slots.open_checks()
+        self.slots.unregister()
 
     # Loads.
 
@@ -174,11 +163,11 @@ class Worker:
 
     def save_layer(self, plan: Plan, name: str) -> None:
         """The kernels that write this layer have been queued. The last slot is left for the end."""
-        if not (plan.saves and plan.fresh and self._slots.saves_layers and self.is_sound(plan)):
+        if not (plan.saves and plan.fresh and self.slots.saves_layers and self.is_sound(plan)):
             return
         if self.loads.is_in_doubt:  # The load of a later layer may still fail.
             return
-        step, layers = self._saves_of(plan), self._slots.layers
+        step, layers = self._saves_of(plan), self.slots.layers
         step.written.add(name)
         while step.written_slots < len(layers) - 1 and layers[step.written_slots] <= step.written:
             step.written_slots += 1
@@ -204,7 +193,7 @@ class Worker:
             if not succeeded:
                 step.groups.clear()
             # The thread works in order, so this ends last.
-            done = self._start_save(step, range(step.next_slot, self._slots.count))
+            done = self._start_save(step, range(step.next_slot, self.slots.count))
             self._saves.update(dict.fromkeys(plan.saves, done))
 
     def is_sound(self, plan: Plan) -> bool:
@@ -263,7 +252,7 @@ class Worker:
         self._cache.close()
 
     def _report_staging(self) -> None:
-        reason = self._slots.staging_reason()
+        reason = self.slots.memory.staging_reason()
         if reason and reason != self._staging_reason:
             self._staging_reason = reason
             _logger.warning("OrbitKV copies through host memory, which is slower: %s", reason)
@@ -275,7 +264,7 @@ class Worker:
             own = [g for g in plan.geometries if g.host == self.description.host]
             self._copier.geometries = {geometry.group: geometry for geometry in own}
             ranks = [rank for geometry in own for rank in geometry.first_slots]
-            self._is_first_on_host = self._rank == min(ranks, default=None)
+            self._is_first_on_host = self.slots.rank == min(ranks, default=None)
             if self.description.host != plan.geometries[0].host and self._is_first_on_host:
                 self._reported_drops = Drops()
             try:

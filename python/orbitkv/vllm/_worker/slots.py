@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from ..._client.cache import Cache
 from ..._client.layout import Layout, Piece
 from ..._identity.model import digest, portable_config
+from ..._portable.format import EXACT
 from .._common.messages import MARKS, Geometry, Rank, RankId
 from .._internals.kernels import cpu_kernel
 from .._internals.release import cache_groups, context_ranks, layer_specs, max_shards
@@ -36,11 +37,13 @@ class Slots:
         self,
         cache: Cache,
         vllm_config: VllmConfig,
+        options: Options,
         kv_caches: dict[str, torch.Tensor],
         kv_cache_config: KVCacheConfig,
-        by_layer: bool = True,
+        rank: RankId,
     ) -> None:
         self._cache, self._config, self._cache_config = cache, vllm_config, kv_cache_config
+        self._options, self.rank = options, rank
         self._groups = {n: g for n, g in cache_groups(kv_cache_config).items() if g.layers}
         single = len(kv_cache_config.kv_cache_groups) == 1
         self._tensors: dict[str, torch.Tensor] = {}
@@ -52,10 +55,10 @@ class Slots:
             first = len(self._tensors)
             self._tensors.update({name: kv_caches[name] for name in names.values()})
             self._group_layers[number] = range(first, len(self._tensors))
-        self._memory: Memory | None = self._register()
+        self.memory = self._register()
         self._layouts: dict[tuple[int, range], list[Layout]] = {}
 
-        divided = by_layer and single and self._gains_from_layers()
+        divided = options.share == EXACT and single and self._gains_from_layers()
         self.count = min(len(self._tensors), _MAX_GPU_SLOTS) if divided else 1
         self.layers = [
             set(list(self._tensors)[self._span(0, range(slot, slot + 1))])
@@ -83,20 +86,15 @@ class Slots:
         # Whether a load may arrive layer by layer during a pass. Small pieces arrive together.
         self.waits_for_layers = has_hooks and bool(self.layers)
         self.checks = Checks()
-
-    def open_checks(self) -> None:
-        """Lets this rank verify its loads, until unregister()."""
-        if self._memory and self._memory.on_gpu and self.slot_of:
-            spans = [self._span(0, range(slot, slot + 1)) for slot in range(self.count)]
-            self.checks.open([self._memory.pieces[span] for span in spans], self._memory.device)
+        self.reregister()
 
     def _gains_from_layers(self) -> bool:
         """On a CPU, a copy would only take cores from the pass beside it."""
-        return self._memory is not None and self._memory.on_gpu
+        return self.memory.on_gpu
 
     def _merge_into_large_copies(self) -> bool:
         """Whether a slot is a small copy, and a block's slots are neighbours."""
-        pieces = self._memory.pieces if self._memory else []
+        pieces = self.memory.pieces
         nbytes = sum(piece.nbytes for piece in pieces)
         small = nbytes < self.count * SMALL_COPY_BYTES
         return small and all(piece.stride == nbytes for piece in pieces)
@@ -107,17 +105,17 @@ class Slots:
         return Memory(self._cache, [*self._tensors.values()], self._cache_config.num_blocks, views)
 
     def unregister(self) -> None:
-        if self._memory and self._memory.on_gpu:
+        if self.memory.on_gpu:
             self.checks.close()
-            self._memory.close()
-            self._memory = None
+            self.memory.close()
             self._layouts.clear()
 
     def reregister(self) -> None:
-        self._memory = self._memory or self._register()
-
-    def staging_reason(self) -> str | None:
-        return self._memory.staging_reason() if self._memory else None
+        if not self.memory.pieces:
+            self.memory = self._register()
+        if self._options.gpu_checksums and self.memory.on_gpu and self.slot_of:
+            spans = [self._span(0, range(slot, slot + 1)) for slot in range(self.count)]
+            self.checks.open([self.memory.pieces[span] for span in spans], self.memory.device)
 
     def _span(self, group: int, slots: range) -> slice:
         """The layers of these slots."""
@@ -125,29 +123,26 @@ class Slots:
         first, end = (slot * len(layers) // self.count for slot in (slots.start, slots.stop))
         return slice(layers.start + first, layers.start + end)
 
-    def layouts(self, geometry: Geometry, rank: RankId, slots: range) -> list[Layout]:
+    def layouts(self, geometry: Geometry, slots: range) -> list[Layout]:
         """One for each operation of a transfer. There are none while memory is unregistered."""
         key = geometry.group, slots
-        if self._memory and key not in self._layouts:
+        if self.memory.pieces and key not in self._layouts:
             if geometry.group == MARKS:
                 self._layouts[key] = [Layout([Piece(self._cache.allocate(1), 1)])]
             else:
-                self._layouts[key] = self._arrange(self._memory.pieces, geometry, rank, slots)
+                self._layouts[key] = self._arrange(geometry, slots)
         return self._layouts.get(key, [])
 
-    def _arrange(
-        self, pieces: list[Piece], geometry: Geometry, rank: RankId, slots: range
-    ) -> list[Layout]:
-        first_slot = geometry.first_slots[rank] + slots.start
-        return [Layout(pieces[self._span(geometry.group, slots)], first_slot)]
+    def _arrange(self, geometry: Geometry, slots: range) -> list[Layout]:
+        first_slot = geometry.first_slots[self.rank] + slots.start
+        return [Layout(self.memory.pieces[self._span(geometry.group, slots)], first_slot)]
 
     def stored_ids(self, block_ids: list[int]) -> list[int]:
         """The ids that go with Geometry.stored_keys."""
         return block_ids
 
-    def describe(self, options: Options) -> Rank:
-        assert self._memory is not None
-        sizes = [piece.nbytes for piece in self._memory.pieces]
+    def describe(self) -> Rank:
+        sizes = [piece.nbytes for piece in self.memory.pieces]
         slots = [(group, slot) for group in self._groups for slot in range(self.count)]
         cache = cache_identity(self._cache_config)
         description = {
@@ -167,7 +162,7 @@ class Slots:
                 parallel.cp_kv_cache_interleave_size,
             ]
         return Rank(
-            host_of(options),
+            host_of(self._options),
             [sum(sizes[self._span(group, range(slot, slot + 1))]) for group, slot in slots],
             description,
             [group for group, _ in slots],
@@ -178,9 +173,8 @@ class Slots:
         )
 
     def _describe_device(self) -> list[object]:
-        assert self._memory is not None
-        if self._memory.on_gpu:
-            return self._memory.describe_gpu()
+        if self.memory.on_gpu:
+            return self.memory.describe_gpu()
         kernel = cpu_kernel()
         return [kernel.module, platform.machine(), kernel.instruction_set, kernel.has_amx]
 

@@ -107,7 +107,7 @@ def check_direct_copies(manager, layout, segments):
     assert manager.metric(HANDLES) == 0
     memory.release_physical()
     memory.recommit()
-    rank.worker.reregister()
+    rank.worker.slots.reregister()
     assert torch.equal(rank.load("a"), saved)
     assert len(os.listdir("/proc/self/fd")) == open_files
     assert torch.equal(ipc_rank(manager, layout).load("a"), saved), "both have one identity"

@@ -85,7 +85,7 @@ class FaultyLayersConnector(FakeGpuConnector):
         own, numbers = self._worker.loads, itertools.count()
 
         def disturb(slots):
-            if slots.stop < self._worker._slots.count:
+            if slots.stop < self._worker.slots.count:
                 return True
             wait_for(lambda: own.is_in_doubt, "the pass")
             fault = next(numbers)

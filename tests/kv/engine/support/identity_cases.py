@@ -131,4 +131,4 @@ def share_across_accesses(engine, library, folder):
             for number in plan.prefix_cacheable_group_ids:
                 group, key = plan.kv_cache_groups[number], f"{writer} to {reader}"
                 copy_block(ranks[writer], ranks[reader], number, group, key)
-        return [name for name, rank in ranks.items() if rank.worker._slots.staging_reason()]
+        return [name for name, rank in ranks.items() if rank.worker.slots.memory.staging_reason()]

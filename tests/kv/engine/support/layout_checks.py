@@ -107,11 +107,12 @@ class Rank:
             group = kvi.KVCacheGroupSpec(names, spec)
         plan = kvi.KVCacheConfig(BLOCKS, [place], [group])
         tensors = {n: v.as_subclass(CudaTensor) for n, v in zip(names, self.views, strict=True)}
-        self.slots, options = Slots(cache, CONFIG, tensors, plan), Options(CONFIG)
-        ranks = {(0, 0): self.slots.describe(options)}
+        options = Options(CONFIG)
+        self.slots = Slots(cache, CONFIG, options, tensors, plan, (0, 0))
+        ranks = {(0, 0): self.slots.describe()}
         (geometry,) = geometries({}, "", rules_of(CONFIG, plan, options), ranks)
         self.blocks = cache.namespace(geometry.identity, geometry.slot_bytes)
-        (self.layout,) = self.slots.layouts(geometry, (0, 0), range(self.slots.count))
+        (self.layout,) = self.slots.layouts(geometry, range(self.slots.count))
 
 
 def copies_of(nbytes):
