@@ -18,6 +18,7 @@ from types import SimpleNamespace
 
 from kvharness import ROOT, payload, wait_for
 
+from orbitkv import Chain
 from orbitkv.cli._cuda import Gpu, GpuBuffer, gpu_count
 
 BLOCKS, PAGE = 64, 512
@@ -101,7 +102,7 @@ def page(key, layer):
 
 
 def transfer(keys, ids):
-    return Transfer([key.encode() for key in keys], ids, [(0, len(ids))])
+    return Transfer(Chain.unlinked([key.encode() for key in keys]), ids, [(0, len(ids))])
 
 
 class Rank:

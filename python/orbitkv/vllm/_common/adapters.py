@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
-from pathlib import Path
 from typing import Any, NamedTuple
 
 from ..._client.errors import Error, RateLimitedLog
@@ -20,12 +19,8 @@ from .messages import Adapter
 _MAX_ADAPTERS = 65536
 
 
-def _folder(lora: Any) -> Path:
-    return adapter_folder(lora.lora_path)
-
-
 def _version(lora: Any) -> object:
-    stats = [path.stat() for path in weight_files(_folder(lora))]
+    stats = [path.stat() for path in weight_files(adapter_folder(lora.lora_path))]
     return [(stat.st_dev, stat.st_ino, stat.st_size, stat.st_ctime_ns) for stat in stats]
 
 
@@ -37,10 +32,10 @@ class _Digests:
         self._versions: dict[int, object] = {}
         self._log = RateLimitedLog()
 
-    def read(self, lora: Any, version: object) -> bytes | None:
-        """`version` is that of the files before anything read them."""
+    def read(self, lora: Any, version: object = None) -> bytes | None:
+        """`version` is that of the files before vLLM read them, if it has."""
         try:
-            self._read(lora, version)
+            self._read(lora, _version(lora) if version is None else version)
         except (Error, OSError, ValueError) as error:
             self.give_up(lora, error)
         return self.by_id.get(lora.lora_int_id)
@@ -59,7 +54,7 @@ class _Digests:
         if self._versions.get(number) == version:
             contents = self.by_id[number]
         else:
-            contents = bytes.fromhex(weights_digest(_folder(lora)))
+            contents = bytes.fromhex(weights_digest(adapter_folder(lora.lora_path)))
         # vLLM's prefix cache may hold blocks of both versions under the same hashes.
         if _version(lora) != version or self.by_id.setdefault(number, contents) != contents:
             raise Error("its files have changed; load it again with a new id")
@@ -85,14 +80,10 @@ class Adapters:
             self._digests.give_up(lora, "load_inplace may download another revision")
             return None
         try:
-            _folder(lora)
+            adapter_folder(lora.lora_path)
         except (OSError, ValueError):
             return None  # A worker will download it for this request, so the id stays usable.
-        try:
-            return self._digests.read(lora, _version(lora))
-        except (Error, OSError, ValueError) as error:
-            self._digests.give_up(lora, error)
-            return None
+        return self._digests.read(lora)
 
 
 class _Early(NamedTuple):

@@ -109,10 +109,6 @@ class Transfer:
     costs: Costs | None = None  # Without them, the load ends before the pass begins.
     depends_on: tuple[int, ...] = ()  # of a save: it must not run if one of these loads has failed
 
-    def __post_init__(self) -> None:
-        if type(self.hashes) is not Chain:
-            self.hashes = Chain.unlinked(self.hashes)
-
     def add(self, group: int, hashes: Chain, block_ids: list[int]) -> None:
         if not hashes:
             return

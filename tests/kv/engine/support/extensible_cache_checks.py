@@ -19,6 +19,7 @@ from vllm.v1.core.single_type_kv_cache_manager import FullAttentionManager
 from vllm.v1.kv_cache_layout import KVCacheLayout
 from vllm.v1.worker.extensible_kv_cache import ExtensibleKVCache, pad_kv_cache_segments
 
+from orbitkv import Chain
 from orbitkv.cli._cuda import Gpu, GpuBuffer
 from orbitkv.vllm._common.messages import Plan, Transfer
 from orbitkv.vllm._start.config import Options, rules_of
@@ -67,13 +68,13 @@ class Rank:
     def save(self, key):
         for view in self.views.values():
             view[BLOCKS - 1].random_()
-        transfer = Transfer(hashes(1, key), [BLOCKS - 1], [(0, 1)])
+        transfer = Transfer(Chain(hashes(1, key)), [BLOCKS - 1], [(0, 1)])
         self.worker.start_saves(Plan(self.geometries, saves={0: transfer}))
         wait_for(lambda: getattr(self.worker.take_report(), "saves", ()), "the save")
         return self.block(BLOCKS - 1)
 
     def load(self, key):
-        transfer = Transfer(hashes(1, key), [3], [(0, 1)])
+        transfer = Transfer(Chain(hashes(1, key)), [3], [(0, 1)])
         self.worker.start_loads(Plan(self.geometries, loads={"r": transfer}))
         wait_for(lambda: self.worker.take_ended_loads()[0], "the load")
         return self.block(3)

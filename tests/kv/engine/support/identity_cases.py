@@ -103,11 +103,12 @@ def ranks_by_access(manager):
 
 
 def copy_block(writer, reader, number, group, key):
+    from orbitkv import Chain
     from orbitkv.vllm._common.messages import Plan, Transfer
 
     for name in group.layer_names:
         writer.views[name][1].view(torch.uint8).random_()
-    save, load = (Transfer(hashes(1, key), [block], [(number, 1)]) for block in (1, 2))
+    save, load = (Transfer(Chain(hashes(1, key)), [block], [(number, 1)]) for block in (1, 2))
     writer.worker.start_saves(Plan(writer.geometries, saves={0: save}))
     wait_for(lambda: getattr(writer.worker.take_report(), "saves", ()), "the save")
     reader.worker.start_loads(Plan(reader.geometries, loads={"r": load}))

@@ -18,6 +18,7 @@ from vllm.v1.kv_cache_interface import MLAAttentionSpec, get_kv_quant_mode
 from vllm.v1.kv_cache_layout import KVCacheLayout
 from vllm.v1.worker.utils import allocate_kv_cache
 
+from orbitkv import Chain
 from orbitkv.vllm import OrbitKVConnector
 from orbitkv.vllm._common.messages import Plan, Transfer
 from orbitkv.vllm._start.config import rules_of
@@ -105,7 +106,7 @@ def check(cache_format, layout):
     assert geometry.slot_bytes == [block_bytes]
 
     saved = {name: view.random_().clone() for name, view in ranks[0][1].items()}
-    keys = [b"first", b"second"]
+    keys = Chain.unlinked([b"first", b"second"])
     save = Plan([geometry], saves={1: Transfer(keys, [5, 2], [(0, 2)])})
     assert [run_step(rank, save) for rank, _ in ranks] == [2 * block_bytes, 0]
     for rank, views in ranks:
