@@ -20,7 +20,8 @@ class Engine:
         config, options = configure(parts, manager, writes=True)
         options.scheduler_wait_s = 60 if patient else 0
         module = importlib.import_module("orbitkv.vllm._scheduler.batching")
-        size = places and module.StepSize(places, tokens)
+        if places:
+            batching |= {"places": places, "step_tokens": tokens}
         table = [SimpleNamespace(block_id=i, is_null=False) for i in range(1, 100)]
         self.tables = SimpleNamespace(blocks=[table], get_block_ids=lambda: [list(range(1, 100))])
         pool = SimpleNamespace(touch=len, free_blocks=list)
@@ -29,7 +30,7 @@ class Engine:
             options,
             parts.Geometry("model", {(0, 0): 0}, [BLOCK_BYTES]),
             SimpleNamespace(get_blocks=lambda _: self.tables, block_pool=pool),
-            batching=module.Batching(size, **batching),
+            batching=module.Batching(**batching),
         )
         kv.callback(self.side.close)
         self.announcement_in = parts.announcement_in

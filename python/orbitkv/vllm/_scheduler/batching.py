@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import math
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from .._internals import names
@@ -18,17 +18,13 @@ if TYPE_CHECKING:
     from vllm.v1.request import Request
 
 
-@dataclass(frozen=True)
-class StepSize:
-    requests: int
-    tokens: int
-
-
-@dataclass(frozen=True)
+@dataclass
 class Batching:
     """The defaults describe an engine without limits and without a prefix cache."""
 
-    step_size: StepSize | None = None  # None also if vLLM limits the loads itself
+    # The requests and tokens of one step. They are also infinite if vLLM limits the loads itself.
+    places: float = math.inf
+    step_tokens: float = math.inf
     by_priority: bool = False
     caches_prefixes: bool = False
     own_hit_of: Callable[[Request], int] = lambda request: 0
@@ -42,12 +38,7 @@ def batching_of(
     vllm_config: VllmConfig, block_manager: KVCacheManager, is_paused: Callable[[], bool]
 ) -> Batching:
     scheduler, lora = vllm_config.scheduler_config, vllm_config.lora_config
-    step_size = None
-    if is_available(names.STEP_SIZE) and not has_load_limit(scheduler):
-        tokens = scheduler.max_num_scheduled_tokens or scheduler.max_num_batched_tokens
-        step_size = StepSize(max_running_requests(scheduler), tokens)
     batching = Batching(
-        step_size,
         by_priority=scheduler.policy == "priority",
         caches_prefixes=vllm_config.cache_config.enable_prefix_caching,
         is_paused=is_paused,
@@ -55,6 +46,11 @@ def batching_of(
         free_blocks=block_manager.block_pool.get_num_free_blocks,
         adapter_slots=lora.max_loras if lora else None,
     )
+    if is_available(names.STEP_SIZE) and not has_load_limit(scheduler):
+        batching.places = max_running_requests(scheduler)
+        batching.step_tokens = (
+            scheduler.max_num_scheduled_tokens or scheduler.max_num_batched_tokens
+        )
     if batching.caches_prefixes and is_available(names.OWN_HITS):
-        return replace(batching, own_hit_of=functools.partial(own_hit_of, block_manager))
+        batching.own_hit_of = functools.partial(own_hit_of, block_manager)
     return batching

@@ -16,26 +16,22 @@ from .._common.overlap import Start
 from .._internals.release import skips_reading
 from .._internals.scheduling import allow_another_load, keep_state_at
 from .._start.config import Options
-from .adapter_slots import AdapterSlots
-from .admission import Admission
 from .batching import Batching
 from .handoffs import Handoffs
-from .lookahead import Lookahead
 from .managers import Managers
 from .outcomes import Outcomes
 from .own_hits import OwnHits
 from .prefetches import Prefetches
 from .prompt import Prompt
+from .queue import Queue
 from .rechecks import Rechecks
-from .request import Queue, State, TrackedRequest
+from .request import LOADERS, State, TrackedRequest
 from .routers import Routers
 from .search import NO_HANDOFF, Hit, Search
-from .shared_loads import SharedLoads, first_hash
+from .shared_loads import first_hash, is_second, should_wait
 from .slow_hits import SlowHits
 from .starts import Starts
 
-# Each takes some of the connection's requests. lookahead.py limits their size.
-_MAX_LEASES = 64
 # vLLM's own hit can shrink in every step. After so many times, a search covers half of it too.
 _MAX_SHRINKS = 2
 
@@ -58,15 +54,8 @@ class Loads:
         self._options, self._managers, self._record = options, managers, record
         self._handoffs, self._routers, self._slow_hits = handoffs, routers, slow_hits
         self._starts, self._outcomes = starts, outcomes
-        self.queue = queue = Queue()
-        self._open_searches: set[Search] = set()
-        self._new_searchers: list[TrackedRequest] = []  # since the last step
-        self._lookahead = Lookahead(queue, batching)
-        self._admission = Admission(queue, batching.step_size, self._lookahead)
-        self._adapter_slots = AdapterSlots(queue, batching.adapter_slots)
+        self.queue = queue = Queue(batching)
         self._rechecks = Rechecks(queue, managers, options.query_timeout_s)
-        self._shares_loads = batching.caches_prefixes
-        self._shared_loads = SharedLoads(queue, options.query_timeout_s)
         self._prefetches = Prefetches(
             managers, batching, options.query_timeout_s, self._wanted_tokens
         )
@@ -76,39 +65,35 @@ class Loads:
         self._log = RateLimitedLog()
 
     def add(self, request: TrackedRequest, stand_back: bool) -> None:
-        self.queue.enter(request, State.QUEUED)
+        self.queue.add(request)
         self._handoffs.add(request)
         # The blocks of a handoff are pinned at their source, and may not all be saved yet.
         if stand_back or not self._options.is_consumer or request.announcement is not None:
             return
         self._prefetches.add(request)
         # If the answer is there when vLLM first asks, that saves the request a step.
-        if self._admission.may_search_on_arrival() and not self._batching.is_paused():
+        if self.queue.may_search_on_arrival():
             request.own_hit = self._batching.own_hit_of(request.prompt.request)
             self._leave_queue(request)
 
     # vLLM's question. It repeats it in each step until it admits the request.
 
-    def wants_questions(self) -> bool:
-        return self._admission.wants_questions()
-
     def answer(self, request: TrackedRequest, own_hit: int) -> int | None:
         """The tokens that can be loaded after vLLM's own hit, or None if it must ask again."""
         self._update_state(request, own_hit)
-        if not self._adapter_slots.claim(request):
-            self._lookahead.note_skip()
+        if not self.queue.claim_adapter_slot(request):
             return None
         if request.state is State.QUEUED:
             self._leave_queue(request)
         if request.state is State.QUEUED:
             if not request.prompt.awaits_adapter():
-                self._lookahead.note_refusal()
+                self.queue.note_refusal()
             return None
-        self._lookahead.note_question(request)
+        request.asked_step = self.queue.step
         if request.state is State.SEARCHING:
             self._poll(request)
         if request.state is State.SEARCHING:
-            self._admission.pass_over(request)
+            self.queue.pass_over(request)
             return None
         if _ends_inside_own_hit(request) and not request.has_skipped_gap:
             request.has_skipped_gap, request.shrinks = True, 0
@@ -153,22 +138,23 @@ class Loads:
         is_repeated = load.start < whole <= prompt.request.shared_prefix_boundary
         if is_repeated and load.stop != rules.last_point(prompt.request.num_prompt_tokens):
             return True
-        return self._shares_loads and self._shared_loads.is_second(request, load)
+        return self._batching.caches_prefixes and is_second(prompt, load, self.queue.of(*LOADERS))
 
     def _is_its_turn(self, request: TrackedRequest, load: range) -> bool:
         if not load:
-            return self._admission.admit_to_batch(request, request.own_hit)
-        if self._shares_loads and self._shared_loads.should_wait(request, load):
-            self._admission.pass_over(request)
+            return self.queue.admit_to_batch(request, request.own_hit)
+        loaders, timeout_s = self.queue.of(*LOADERS), self._options.query_timeout_s
+        if self._batching.caches_prefixes and should_wait(request, load, loaders, timeout_s):
+            self.queue.pass_over(request)
             return False
         if request.start is Start.AT_ONCE:
-            return self._admission.admit_to_batch(request, load.stop)
-        return self._admission.admit_load(request)
+            return self.queue.admit_to_batch(request, load.stop)
+        return self.queue.admit_load(request)
 
     def pass_over(self, request: TrackedRequest, own_hit: int) -> None:
         """The answer is that vLLM must ask again, for a reason that ends within a few steps."""
         self._update_state(request, own_hit)
-        self._admission.pass_over(request)
+        self.queue.pass_over(request)
 
     def decline(self, request: TrackedRequest, own_hit: int) -> None:
         """The answer is that nothing can be loaded, whatever the managers have."""
@@ -192,13 +178,14 @@ class Loads:
             self._enter(request, State.QUEUED)
         else:
             self._enter(request, State.LOAD_DISCARDED)
-        self._adapter_slots.claim(request)
-        self._admission.pass_over(request)
+        self.queue.claim_adapter_slot(request)
+        self.queue.pass_over(request)
 
     def _update_state(self, request: TrackedRequest, own_hit: int) -> None:
         """vLLM asks only about a request without blocks. After a load, it has discarded them."""
         request.own_hit, request.start, request.delay_s = own_hit, Start.AT_END, 0
-        self._requeue_waiters(request)
+        if request.state is State.LOADING:
+            self._requeue_waiters(request)
         if request.state in (State.LOADING, State.LOAD_DISCARDED):
             self._enter(request, State.LOAD_DISCARDED)  # Another try might fail for ever.
         elif request.search and own_hit < request.search.tokens.start:
@@ -209,8 +196,9 @@ class Loads:
 
     def _requeue_waiters(self, loader: TrackedRequest) -> None:
         """Its load has failed. Their hits have the same source, and would fail one by one."""
-        for waiter in self._shared_loads.waiters_of(loader):
-            self._enter(waiter, State.QUEUED)
+        for waiter in self.queue.of(State.ANSWERED):
+            if waiter.awaited_loader is loader:
+                self._enter(waiter, State.QUEUED)
 
     def _has_usable_search(self, request: TrackedRequest) -> bool:
         """A search also answers for any own hit that ends inside it."""
@@ -227,7 +215,7 @@ class Loads:
         tokens = self._wanted_tokens(request, request.own_hit)
         if not tokens:
             self._enter(request, State.ANSWERED)
-        elif self._admission.may_search() and self._may_lease():
+        elif self.queue.may_search():
             self._start_search(request, tokens)
 
     def _wanted_tokens(self, request: TrackedRequest, start: int) -> range:
@@ -251,13 +239,6 @@ class Loads:
             return tokens > 0
         return max(self._options.min_load_tokens, 1) <= tokens <= request.prompt.max_load_tokens
 
-    def _may_lease(self) -> bool:
-        if len(self._open_searches) < _MAX_LEASES:
-            return True
-        # A search that polls for a handoff holds nothing most of the time.
-        leases = [search for search in self._open_searches if search.holds_lease]
-        return len(leases) < _MAX_LEASES
-
     def _start_search(self, request: TrackedRequest, tokens: range) -> None:
         if request.handoff is None:
             request.handoff = self._handoffs.awaited_by(request)
@@ -280,21 +261,19 @@ class Loads:
             judge=self._slow_hits.judge_of(request),
             is_first=not request.has_searched,
         )
-        request.has_searched = True
-        self._open_searches.add(request.search)
+        request.has_searched, request.asked_step = True, self.queue.step
         self._poll(request)  # This sends the question, before the new state ends the prefetch.
         if request.hit is None:
             self._enter(request, State.SEARCHING)
-            self._new_searchers.append(request)
 
     def poll(self) -> None:
         """Sends the questions that should not wait for vLLM to ask."""
         for request in self._rechecks.take_grown():
             self._enter(request, State.QUEUED)
             self._leave_queue(request)
-        # Windows and states take a second question.
-        for request in self._new_searchers:
-            if request.state is State.SEARCHING and request.prompt.rules.tails:
+        # Windows and states take a second question, and only a known answer can be rechecked.
+        for request in self.queue.of(State.SEARCHING):
+            if not self.queue.is_unasked(request):
                 self._poll(request)
 
     def _poll(self, request: TrackedRequest) -> None:
@@ -311,7 +290,7 @@ class Loads:
             request.outcome.search_has_failed = True
         self._record(time.monotonic() - search.started_s, failed)
         if not self._is_worth_loading(request, hit.tokens - hit.start):
-            self._release_leases(request)
+            search.close()
         request.hit = hit
         request.handoff = NO_HANDOFF  # A later search does not wait again.
         self._enter(request, State.ANSWERED)
@@ -352,23 +331,19 @@ class Loads:
             load.awaits_reads = not request.is_hit_in_pool
         self._transfers[request.id] = load
         request.first_loaded_hash = first_hash(request.prompt, tokens)
-        self._enter(request, State.LOADING)
+        if request.start is Start.AT_ONCE:
+            self._enter(request, State.OVERLAPPING)
+        else:
+            self._enter(request, State.LOADING)
         return load
 
     def end_step(self) -> dict[str, Transfer]:
         """vLLM has asked its last question of this step. Returns the new loads."""
-        for request in self._lookahead.fallen_back():
+        for request in self.queue.fallen_back():
             self._enter(request, State.QUEUED)
-        for request in self._lookahead.newly_unasked():
-            if request.state is State.SEARCHING:  # Only a known answer can be rechecked.
-                self._poll(request)
-        self._admission.end_step()
+        self.queue.end_step()
         self._starts.end_step()
-        self._adapter_slots.end_step()
-        self._lookahead.end_step()
-        self.queue.step += 1
         self.poll()
-        self._new_searchers.clear()
         self._rechecks.ask()
         self._prefetches.step()
         transfers, self._transfers = self._transfers, {}
@@ -376,21 +351,20 @@ class Loads:
 
     def end_load(self, request: TrackedRequest) -> None:
         """Every rank has ended it. Only vLLM's next call shows whether it has discarded it."""
-        if request.state is not State.LOADING:
-            return
-        if not _may_repeat_load(request):
-            self._handoffs.release(request)
-        self._enter(request, State.RUNNING if request.is_in_batch else State.LOAD_ENDED)
+        if request.state is State.OVERLAPPING:
+            self.run(request)
+        elif request.state is State.LOADING:
+            if not _may_repeat_load(request):
+                self._handoffs.release(request)
+            self._enter(request, State.LOAD_ENDED)
 
     def join_batch(self, request: TrackedRequest) -> None:
         """vLLM runs it, while its load goes on and keeps its leases."""
-        request.start = Start.AT_ONCE
-        self.queue.enter(request, State.LOADING)
-        request.outcome.end_wait()
+        self._enter(request, State.OVERLAPPING)
 
     def fail_in_step(self, request: TrackedRequest) -> None:
         """vLLM has preempted the request. The copy may only have been late, so it loads again."""
-        if request.state is not State.LOADING:
+        if request.state is not State.OVERLAPPING:
             return
         self._requeue_waiters(request)
         allow_another_load(request.prompt.request)
@@ -424,8 +398,8 @@ class Loads:
         self._enter(request, State.ENDED)
 
     def _enter(self, request: TrackedRequest, state: State) -> None:
-        self.queue.enter(request, state)
-        if state not in (State.SEARCHING, State.ANSWERED, State.LOADING):
+        self.queue.move(request, state)
+        if state not in (State.SEARCHING, State.ANSWERED, State.LOADING, State.OVERLAPPING):
             self._end_search(request)
             request.load_number = None
         if state is State.QUEUED:
@@ -436,7 +410,6 @@ class Loads:
             request.rechecked.clear()
             request.repeats_load = request.has_skipped_gap = False
         request.awaited_loader = None
-        self._lookahead.follow(request)
         self._prefetches.follow(request)
         self._outcomes.follow(request)
         self._slow_hits.races.follow(request)
@@ -444,13 +417,9 @@ class Loads:
             request.prompt.lookup.stored_tokens = stored
 
     def _end_search(self, request: TrackedRequest) -> None:
-        self._release_leases(request)
-        request.search = None
-
-    def _release_leases(self, request: TrackedRequest) -> None:
         if request.search:
             request.search.close()
-            self._open_searches.discard(request.search)
+            request.search = None
 
 
 def _transfer(prompt: Prompt, tables: Sequence[list[int]], tokens: range) -> Transfer:

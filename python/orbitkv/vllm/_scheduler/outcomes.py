@@ -15,7 +15,7 @@ from .._internals.traces import add_span, is_traced
 from .._start.config import Options
 from .declined import DeclinedTokens, declined_loads
 from .managers import Managers
-from .request import State, TrackedRequest
+from .request import IN_BATCH, State, TrackedRequest
 
 # Below vLLM's own logger, so that it has vLLM's level.
 _logger = logging.getLogger("vllm.orbitkv.requests")
@@ -66,7 +66,7 @@ class Outcomes:
         outcome.end_wait()
         self._declined.finish(request)
         had_run = outcome.has_run
-        if request.is_in_batch:
+        if request.state in IN_BATCH:
             self._add_load(request)
         if outcome.has_run:
             self._complete(request)

@@ -8,6 +8,7 @@ number of requests is.
 from __future__ import annotations
 
 import bisect
+import math
 from collections.abc import Callable
 
 from ..._adapter.hints import Hint
@@ -55,7 +56,7 @@ class Prefetches:
         self._timeout_s = _MAX_OPEN * timeout_s  # The manager reads one after another.
         self._wanted = wanted
         self._waiting: list[TrackedRequest] = []  # by rank
-        places = batching.step_size.requests if batching.step_size else 0
+        places = 0 if math.isinf(batching.places) else int(batching.places)
         self._max_ahead = max(places, _REQUESTS_AHEAD)
         self._open: dict[TrackedRequest, Search] = {}
         self._bytes_ahead: dict[TrackedRequest, int] = {}  # of open and of ended prefetches

@@ -19,7 +19,7 @@ from .._internals.scheduling import has_streaming_input
 from .batching import Batching
 from .managers import Managers
 from .race import Phase, Race
-from .request import State, TrackedRequest
+from .request import IN_BATCH, LOADERS, State, TrackedRequest
 from .search import Hit
 from .step_times import StepTimes
 
@@ -86,15 +86,12 @@ class Races:
             self._advance(race, request.state)
         if self._control and request.has_raced and request.state is not State.ENDED:
             loaded = request.outcome.loaded
-            if (
-                request.state in (State.LOADING, State.LOAD_ENDED)
-                and not request.outcome.is_complete
-            ):
+            if request.state in LOADERS and not request.outcome.is_complete:
                 loaded += len(request.uncounted(len(request.load)))
             self._control.set_loaded_tokens(request.prompt.request, loaded)
 
     def _advance(self, race: Race, state: State) -> None:
-        load, is_admitted = race.request.load, state in (State.LOADING, State.RUNNING)
+        load, is_admitted = race.request.load, state in (State.LOADING, *IN_BATCH)
         if state is State.ENDED or (state is State.QUEUED and race.phase is not Phase.JOINING):
             self._end(race)
         elif race.phase is Phase.WAITING and is_admitted:
@@ -138,7 +135,7 @@ class Races:
         self._poll()
         for race in list(self._races.values()):
             request = race.request.prompt.request
-            if race.phase is Phase.JOINED and race.request.is_in_batch:
+            if race.phase is Phase.JOINED and race.request.state in IN_BATCH:
                 self._end(race)  # Its first token has had a step without long prefills.
             if race.phase not in (Phase.COMPUTING, Phase.CLOSING):
                 continue

@@ -15,7 +15,8 @@ from ..._client.errors import Error
 from .._common.hosts import Answer
 from .._common.messages import Question
 from .managers import Managers
-from .request import Queue, State, TrackedRequest
+from .queue import Queue
+from .request import State, TrackedRequest
 
 # (group, key)
 _Block = tuple[int, bytes]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import enum
 import time
-from collections.abc import Collection
 from dataclasses import dataclass, field
 
 from ..._adapter.reasons import Reason
@@ -24,10 +23,15 @@ class State(enum.Enum):
     SEARCHING = enum.auto()  # The managers are finding and leasing its hit.
     ANSWERED = enum.auto()  # Its hit is known, and may be empty. vLLM has not admitted it.
     LOADING = enum.auto()  # The workers are copying the hit into vLLM's blocks.
+    OVERLAPPING = enum.auto()  # The same, but it is in the batch, and its steps wait for the copy.
     LOAD_ENDED = enum.auto()  # It waits for its first step. The load may have failed.
     LOAD_DISCARDED = enum.auto()  # vLLM has kept nothing of it, and will compute the prompt.
     RUNNING = enum.auto()
     ENDED = enum.auto()
+
+
+IN_BATCH = State.RUNNING, State.OVERLAPPING
+LOADERS = State.LOAD_ENDED, State.LOADING, State.OVERLAPPING
 
 
 @dataclass(eq=False)
@@ -76,8 +80,9 @@ class TrackedRequest:
     prefetched: Hit | None = None  # what was read into the pools while it was queued
     load: range = range(0)  # the tokens of its latest load
     load_step: int = 0  # in which that began
+    asked_step: int = 0  # in which vLLM last asked about it, or its search began
     first_loaded_hash: bytes = b""  # see shared_loads.py
-    load_number: int | None = None  # while it is LOADING; see step_loads.py
+    load_number: int | None = None  # until its load has ended; see step_loads.py
     has_searched: bool = False
     start: Start = Start.AT_END  # of the latest answer
     delay_s: float = 0  # that this start causes for the batch
@@ -88,7 +93,7 @@ class TrackedRequest:
     has_skipped_gap: bool = False  # a search has ended inside vLLM's own hit, and was repeated
     repeats_load: bool = False  # vLLM has discarded one, so the next does not overlap its reads
     rechecked: set[tuple[int, bytes]] = field(default_factory=set)  # see rechecks.py
-    slow_steps: int = 0  # in which vLLM passed it over; see admission.py
+    slow_steps: int = 0  # in which vLLM passed it over; see queue.py
     yielded_steps: int = 0  # in which it gave way to earlier hits, likewise
     awaited_loader: TrackedRequest | None = None  # see shared_loads.py
     shared_load_deadline_s: float | None = None  # for all its waits for the loads of others
@@ -106,11 +111,6 @@ class TrackedRequest:
     def is_hit_in_pool(self) -> bool:
         assert self.hit is not None
         return Source.SSD not in self.hit.sources and Source.PEER not in self.hit.sources
-
-    @property
-    def is_in_batch(self) -> bool:
-        is_loading = self.state is State.LOADING
-        return self.state is State.RUNNING or (is_loading and self.start is Start.AT_ONCE)
 
     @property
     def skipped_tokens(self) -> int:
@@ -154,35 +154,3 @@ class TrackedRequest:
         if sources and len(tokens) % size:
             counts[sources[-1]] -= size - len(tokens) % size
         return counts
-
-
-class Queue:
-    """The requests in each state, in the order in which they have entered it."""
-
-    def __init__(self) -> None:
-        self.step = 0
-        self._by_state: dict[State, dict[TrackedRequest, None]] = {state: {} for state in State}
-        self.waiting_for_loads: dict[TrackedRequest, None] = {}  # LOADING, and not in the batch
-
-    def __getitem__(self, state: State) -> Collection[TrackedRequest]:
-        return self._by_state[state]
-
-    def enter(self, request: TrackedRequest, state: State) -> None:
-        self._by_state[request.state].pop(request, None)
-        self.waiting_for_loads.pop(request, None)
-        request.state = state
-        if state is State.LOADING and not request.is_in_batch:
-            self.waiting_for_loads[request] = None
-        if state is not State.ENDED:
-            self._by_state[state][request] = None
-
-    def count_waiting(self) -> int:
-        """vLLM has given them no blocks yet."""
-        return sum(len(self[state]) for state in (State.QUEUED, State.SEARCHING, State.ANSWERED))
-
-    def count_in_batch(self) -> int:
-        return len(self[State.RUNNING]) + len(self[State.LOADING]) - len(self.waiting_for_loads)
-
-    def loaders(self) -> list[TrackedRequest]:
-        """Those whose load has begun, and that are not yet RUNNING."""
-        return [*self[State.LOAD_ENDED], *self[State.LOADING]]

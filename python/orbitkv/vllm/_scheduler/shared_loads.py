@@ -7,10 +7,11 @@ request then finds them in its own hit. If the load fails or is aborted, the nex
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 
 from .._internals.scheduling import keep_state_at
 from .prompt import Prompt
-from .request import Queue, State, TrackedRequest
+from .request import TrackedRequest
 
 
 def _hash_at(prompt: Prompt, tokens: int) -> bytes:
@@ -23,49 +24,45 @@ def first_hash(prompt: Prompt, load: range) -> bytes:
     return _hash_at(prompt, min(load.start + prompt.rules.step, load.stop))
 
 
-class SharedLoads:
-    def __init__(self, queue: Queue, timeout_s: float) -> None:
-        self._queue, self._timeout_s = queue, timeout_s
+def _with_same_start(
+    prompt: Prompt, tokens: range, loaders: Sequence[TrackedRequest]
+) -> list[TrackedRequest]:
+    first = first_hash(prompt, tokens)
+    return [each for each in loaders if each.first_loaded_hash == first]
 
-    def waiters_of(self, loader: TrackedRequest) -> list[TrackedRequest]:
-        if loader.state not in (State.LOADING, State.LOAD_ENDED):
-            return []
-        return [each for each in self._queue[State.ANSWERED] if each.awaited_loader is loader]
 
-    def _loaders_of(self, prompt: Prompt, tokens: range) -> list[TrackedRequest]:
-        """Those whose loads begin with the same block."""
-        first, loaders = first_hash(prompt, tokens), self._queue.loaders()
-        return [each for each in loaders if each.first_loaded_hash == first]
+def is_second(prompt: Prompt, tokens: range, loaders: Sequence[TrackedRequest]) -> bool:
+    """Whether a load of the same whole blocks cannot be shared, because of its partial block.
 
-    def is_second(self, request: TrackedRequest, tokens: range) -> bool:
-        """Whether a load of the same whole blocks cannot be shared, because of its partial block.
+    This request should then leave out its own, so that further ones can wait for its load.
+    """
+    whole = prompt.rules.floor(tokens.stop)
+    if not tokens.start < whole < tokens.stop:
+        return False
+    rivals = [
+        each
+        for each in _with_same_start(prompt, tokens, loaders)
+        if prompt.rules.floor(each.load.stop) == whole
+        and _hash_at(each.prompt, whole) == _hash_at(prompt, whole)
+    ]
+    return bool(rivals) and not any(_supplies(each, prompt, tokens) for each in rivals)
 
-        This request should then leave out its own, so that further ones can wait for its load.
-        """
-        prompt, whole = request.prompt, request.prompt.rules.floor(tokens.stop)
-        if not tokens.start < whole < tokens.stop:
-            return False
-        rivals = [
-            each
-            for each in self._loaders_of(prompt, tokens)
-            if prompt.rules.floor(each.load.stop) == whole
-            and _hash_at(each.prompt, whole) == _hash_at(prompt, whole)
-        ]
-        return bool(rivals) and not any(_supplies(each, prompt, tokens) for each in rivals)
 
-    def should_wait(self, request: TrackedRequest, tokens: range) -> bool:
-        """Whether another load brings the first of the tokens that this request would load."""
-        prompt = request.prompt
-        loaders = self._loaders_of(prompt, tokens)
-        loader = next((each for each in loaders if _supplies(each, prompt, tokens)), None)
-        if loader is None:
-            return False
-        request.awaited_loader = loader
-        if prompt.rules.sparse:  # Otherwise vLLM would not cache the loaded windows and states.
-            keep_state_at(loader.prompt.request, loader.load.stop)
-        if request.shared_load_deadline_s is None:
-            request.shared_load_deadline_s = time.monotonic() + self._timeout_s
-        return time.monotonic() < request.shared_load_deadline_s
+def should_wait(
+    request: TrackedRequest, tokens: range, loaders: Sequence[TrackedRequest], timeout_s: float
+) -> bool:
+    """Whether another load brings the first of the tokens that this request would load."""
+    prompt = request.prompt
+    loaders = _with_same_start(prompt, tokens, loaders)
+    loader = next((each for each in loaders if _supplies(each, prompt, tokens)), None)
+    if loader is None:
+        return False
+    request.awaited_loader = loader
+    if prompt.rules.sparse:  # Otherwise vLLM would not cache the loaded windows and states.
+        keep_state_at(loader.prompt.request, loader.load.stop)
+    if request.shared_load_deadline_s is None:
+        request.shared_load_deadline_s = time.monotonic() + timeout_s
+    return time.monotonic() < request.shared_load_deadline_s
 
 
 def _supplies(loader: TrackedRequest, prompt: Prompt, tokens: range) -> bool:

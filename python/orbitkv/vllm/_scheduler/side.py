@@ -38,7 +38,7 @@ from .managers import Managers
 from .outcomes import Outcomes
 from .prompt import Model, Prompt
 from .races import Races
-from .request import Outcome, State, TrackedRequest
+from .request import IN_BATCH, LOADERS, Outcome, State, TrackedRequest
 from .resume import junction, passed_partial_block, resume_point, retention
 from .routers import Routers
 from .save_planner import SavePlanner
@@ -171,7 +171,7 @@ class Scheduler:
         tracked = self._requests.get(request.request_id)
         if tracked is None:
             return 0
-        if tracked.is_in_batch:  # vLLM has preempted it, and has not reported that yet.
+        if tracked.state in IN_BATCH:  # vLLM has preempted it, and has not reported that yet.
             self._leave_batch(tracked)
         if tracked.state is State.LOAD_ENDED:
             self._loads.requeue(tracked, own_hit)
@@ -190,7 +190,7 @@ class Scheduler:
 
     def wants_questions(self) -> bool:
         """Whether vLLM should call match() for more of its queue in this step."""
-        return self._loads.wants_questions()
+        return self._loads.queue.wants_questions()
 
     def allocated(self, request_id: str, blocks: KVCacheBlocks, external_tokens: int) -> None:
         request = self._requests.get(request_id)
@@ -199,7 +199,7 @@ class Scheduler:
         if request.state is State.LOADING and request.start is Start.IN_MID_COPY:
             self._loads.join_batch(request)
             return
-        if request.state in (State.LOADING, State.LOAD_ENDED, State.RUNNING):
+        if request.state in (*LOADERS, State.RUNNING):
             self._loads.run(request)  # It goes on after a load, or after more input.
             return
         prompt, tables = request.prompt, blocks.get_block_ids()
@@ -289,7 +289,7 @@ class Scheduler:
             if request_id in self._requests and not is_handled:
                 self._preempt(self._requests[request_id])
         self._requeued.clear()
-        plan.idle = not scheduled and self._loads.queue.count_in_batch() == 0
+        plan.idle = not scheduled and self._loads.queue.count(*IN_BATCH) == 0
         if self._writes:
             self._plan_saves(plan, step)
         self.routers.step(scheduled)
@@ -299,7 +299,7 @@ class Scheduler:
         return plan
 
     def _preempt(self, request: TrackedRequest) -> None:
-        if request.is_in_batch:  # After a reset, vLLM may have asked about it since.
+        if request.state in IN_BATCH:  # After a reset, vLLM may have asked about it since.
             self._leave_batch(request)
         if self._writes:
             self._planner.preempt(request.prompt)
@@ -385,7 +385,7 @@ class Scheduler:
             self._starts.pause()
             for reader in self._step_loads.fail(number):
                 # vLLM discards the others with the first step in which they read the load.
-                if reader.is_in_batch and reader.prompt.request.status.name == "PREEMPTED":
+                if reader.state in IN_BATCH and reader.prompt.request.status.name == "PREEMPTED":
                     self._fail_in_step(reader)
         for number in ended.ended_loads:
             if request := self._step_loads.rank_ended(number):

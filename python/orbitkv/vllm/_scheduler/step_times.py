@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import itertools
+import math
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -11,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ..._adapter.break_even import PrefillTimes
 from .batching import Batching
-from .request import State, TrackedRequest
+from .request import IN_BATCH, LOADERS, State, TrackedRequest
 
 if TYPE_CHECKING:
     from vllm.v1.core.sched.output import SchedulerOutput
@@ -52,9 +53,9 @@ class StepTimes:
         self.prefills = prefills  # without the fixed time of a step
         self.min_tokens = _MIN_MEASURED_TOKENS
         self._passes, self._step_tokens = PrefillTimes(), _GUESSED_STEP_TOKENS
-        if batching.step_size:
-            self._step_tokens = batching.step_size.tokens
-            self.min_tokens = min(self.min_tokens, batching.step_size.tokens // 2 + 1)
+        if math.isfinite(batching.step_tokens):
+            self._step_tokens = int(batching.step_tokens)
+            self.min_tokens = min(self.min_tokens, self._step_tokens // 2 + 1)
         self.prefill_s = 0.0  # of the latest step whose prefill was measured
         self._decodes_s: collections.deque[float] = collections.deque(maxlen=_DECODE_SAMPLES)
         self._open_steps: collections.deque[_Step] = collections.deque()
@@ -117,14 +118,14 @@ class StepTimes:
         for each in itertools.islice(self._requests.values(), _MAX_COUNTED_REQUESTS):
             if each is not judged:
                 tokens += max(each.prompt.request.num_tokens - _tokens_in_hand(each), 0)
-                is_running |= each.is_in_batch
+                is_running |= each.state in IN_BATCH
         return OtherWork(tokens, is_running)
 
 
 def _tokens_in_hand(tracked: TrackedRequest) -> int:
     """Those that are computed, or will be loaded."""
     request = tracked.prompt.request
-    if tracked.state in (State.LOADING, State.LOAD_ENDED):
+    if tracked.state in LOADERS:
         return tracked.load.stop
     if tracked.state is State.RUNNING:
         return int(request.num_computed_tokens - request.num_in_flight_tokens)
