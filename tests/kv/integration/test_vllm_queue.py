@@ -230,7 +230,8 @@ def test_what_the_engine_lacks_is_read_during_the_time_in_the_queue(start, disk)
     engine.step()
     engine.manager.resume()
     engine.manager.wait_metric("orbitkv_prefetched_blocks_total", 8 * 4)
-    assert {request.id for request in engine.side._loads._prefetches._waiting} == set("0123")
+    waiting = [name for name, request in engine.side._requests.items() if request.awaits_prefetch]
+    assert waiting == list("0123")
 
     last = engine.side._requests["0"]
     wait_for(lambda: engine.step() and last.prefetched, "the last prefetch")

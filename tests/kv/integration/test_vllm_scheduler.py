@@ -397,7 +397,7 @@ def test_at_the_query_timeout_the_hit_is_what_has_arrived(kv, parts, tmp_path, f
         empty_pool(manager)
         engine.cache(host, 20, 16)
     faults.on("stall_read")
-    engine.side._options.query_timeout_s = 1
+    engine.side._managers.timeout_s = 1
     assert (engine.hit(), engine.failures) == (16, [True])
 
 

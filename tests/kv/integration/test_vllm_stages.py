@@ -141,7 +141,7 @@ def test_the_read_ahead_follows_the_pool_of_a_manager_that_comes_late(kv, parts,
 
     def blocks_read_up_to(name):
         wait_for(lambda: engine.step() and engine.side._requests[name].prefetched, "the prefetch")
-        assert not engine.side._loads._prefetches._open
+        assert not any(request.prefetch for request in engine.side._requests.values())
         return manager.metric(PREFETCHED)
 
     assert blocks_read_up_to("1") == 12

@@ -18,13 +18,11 @@ from .._internals.scheduling import allow_another_load, keep_state_at
 from .._start.config import Options
 from .batching import Batching
 from .handoffs import Handoffs
+from .lookahead import Lookahead
 from .managers import Managers
 from .outcomes import Outcomes
-from .own_hits import OwnHits
-from .prefetches import Prefetches
 from .prompt import Prompt
 from .queue import Queue
-from .rechecks import Rechecks
 from .request import LOADERS, State, TrackedRequest
 from .routers import Routers
 from .search import NO_HANDOFF, Hit, Search
@@ -55,12 +53,8 @@ class Loads:
         self._handoffs, self._routers, self._slow_hits = handoffs, routers, slow_hits
         self._starts, self._outcomes = starts, outcomes
         self.queue = queue = Queue(batching)
-        self._rechecks = Rechecks(queue, managers, options.query_timeout_s)
-        self._prefetches = Prefetches(
-            managers, batching, options.query_timeout_s, self._wanted_tokens
-        )
+        self._lookahead = Lookahead(queue, managers, batching, self._wanted_tokens)
         self._batching = batching
-        self._own_hits = OwnHits(managers)
         self._transfers: dict[str, Transfer] = {}  # for the next plan, by request id
         self._log = RateLimitedLog()
 
@@ -70,7 +64,7 @@ class Loads:
         # The blocks of a handoff are pinned at their source, and may not all be saved yet.
         if stand_back or not self._options.is_consumer or request.announcement is not None:
             return
-        self._prefetches.add(request)
+        request.awaits_prefetch = True
         # If the answer is there when vLLM first asks, that saves the request a step.
         if self.queue.may_search_on_arrival():
             request.own_hit = self._batching.own_hit_of(request.prompt.request)
@@ -245,30 +239,27 @@ class Loads:
         self._routers.describe(request.prompt)
         if request.shrinks >= _MAX_SHRINKS:
             tokens = range(request.prompt.rules.floor(tokens.start // 2), tokens.stop)
-        if request.own_hit and self._options.is_producer:
-            self._own_hits.ask(request)
         request.hit = None
         request.outcome.begin_wait("lookup")
         request.outcome.search_has_failed = False
         request.search = Search(
-            self._managers.ask_urgently,
+            self._managers,
             request.prompt,
             tokens,
-            self._options.query_timeout_s,
             request.handoff,
-            sliding=True,
             overlap=not request.repeats_load,
             judge=self._slow_hits.judge_of(request),
             is_first=not request.has_searched,
         )
         request.has_searched, request.asked_step = True, self.queue.step
-        self._poll(request)  # This sends the question, before the new state ends the prefetch.
-        if request.hit is None:
-            self._enter(request, State.SEARCHING)
+        if request.own_hit and self._options.is_producer:
+            request.search.ask_about_own_hit(request.own_hit)
+        self._enter(request, State.SEARCHING)
+        self._poll(request)
 
     def poll(self) -> None:
         """Sends the questions that should not wait for vLLM to ask."""
-        for request in self._rechecks.take_grown():
+        for request in self._lookahead.take_grown():
             self._enter(request, State.QUEUED)
             self._leave_queue(request)
         # Windows and states take a second question, and only a known answer can be rechecked.
@@ -288,6 +279,7 @@ class Loads:
             self._log.warn("a query failed, so the prefix is computed: %s", error)
             hit, failed = _nothing_after(search.tokens.start), True
             request.outcome.search_has_failed = True
+        request.prompt.lookup.stored_tokens = search.take_stored_tokens()
         self._record(time.monotonic() - search.started_s, failed)
         if not self._is_worth_loading(request, hit.tokens - hit.start):
             search.close()
@@ -344,8 +336,7 @@ class Loads:
         self.queue.end_step()
         self._starts.end_step()
         self.poll()
-        self._rechecks.ask()
-        self._prefetches.step()
+        self._lookahead.step()
         transfers, self._transfers = self._transfers, {}
         return transfers
 
@@ -409,12 +400,9 @@ class Loads:
             request.shared_load_deadline_s = None
             request.rechecked.clear()
             request.repeats_load = request.has_skipped_gap = False
-        request.awaited_loader = None
-        self._prefetches.follow(request)
+        request.awaited_loader, request.awaits_prefetch = None, False
         self._outcomes.follow(request)
         self._slow_hits.races.follow(request)
-        if (stored := self._own_hits.follow(request)) is not None:
-            request.prompt.lookup.stored_tokens = stored
 
     def _end_search(self, request: TrackedRequest) -> None:
         if request.search:

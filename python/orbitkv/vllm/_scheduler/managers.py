@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
+import math
 import threading
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator
 
 from ..._adapter.drops import Drops
 from ..._adapter.hints import Hint, Sender
 from ..._client.chains import Chain
+from ..._client.errors import Error, RateLimitedLog
 from .._common.hosts import Answer, Host, Hosts
 from .._common.messages import Geometry, Plan, Question, Report
 from .._common.rules import Rules
@@ -49,6 +53,7 @@ class Managers:
         cache = options.connect_and_watch("scheduler", connection.note_local)
         self.local = Host(cache, own, options.label)
         self.local.patience_s = self._wait_s = options.scheduler_wait_s
+        self.timeout_s = options.query_timeout_s
         host_count = len({each.host for each in geometries})
         self._relay = Hosts(host_count, connection.note_hosts) if host_count > 1 else None
         self._sender = Sender()
@@ -71,6 +76,8 @@ class Managers:
 
     def bytes_of(self, rules: Rules, tokens: range) -> int:
         """Of a hit with these tokens, likewise."""
+        if not tokens:
+            return 0
         return sum(
             len(group.blocks(tokens.stop, tokens.start)) * self.block_bytes(number)
             for number, group in rules.groups.items()
@@ -118,3 +125,48 @@ class Managers:
         self._drops.update(report.drops)
         if self._relay:
             self._relay.receive(report.answers)
+
+
+class Probe:
+    """Asks which keys exist, one question at a time, and never waits. It is true while one is open.
+
+    Errors are logged only with a `warning`, because the searches report them too.
+    """
+
+    def __init__(self, managers: Managers, warning: str = "") -> None:
+        self.asked_s = -math.inf
+        self._managers, self._warning, self._log = managers, warning, RateLimitedLog()
+        self._answer: Answer | None = None
+
+    def __bool__(self) -> bool:
+        return self._answer is not None
+
+    def ask(self, keys: dict[int, Chain]) -> None:
+        assert self._answer is None
+        self.asked_s = time.monotonic()
+        with self._ending_on_errors():
+            self._answer = self._managers.ask(Question(keys, lease=False))
+
+    def poll(self) -> list[bytes]:
+        """The Sources of each group, once. Empty before that, and if the question has failed."""
+        sources = None
+        if self._answer is not None:
+            with self._ending_on_errors():
+                sources = self._answer.poll()
+            if sources is not None or time.monotonic() >= self.asked_s + self._managers.timeout_s:
+                self.close()
+        return sources or []
+
+    def close(self) -> None:
+        if self._answer is not None:
+            self._answer.close()
+            self._answer = None
+
+    @contextlib.contextmanager
+    def _ending_on_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except Error as error:
+            if self._warning:
+                self._log.warn(self._warning, error)
+            self.close()

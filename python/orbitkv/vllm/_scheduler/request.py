@@ -77,6 +77,9 @@ class TrackedRequest:
     search: Search | None = None  # It holds the leases, until the load has ended.
     hit: Hit | None = None  # the result of the latest search
     handoff: Handoff | None = None  # the wait for the announced blocks, from the first search on
+    awaits_prefetch: bool = False  # until that begins, or it leaves the queue; see lookahead.py
+    prefetch: Search | None = None  # while it is open
+    prefetch_bytes: int = 0  # of the read-ahead, which that needs or has taken
     prefetched: Hit | None = None  # what was read into the pools while it was queued
     load: range = range(0)  # the tokens of its latest load
     load_step: int = 0  # in which that began
@@ -92,7 +95,7 @@ class TrackedRequest:
     shrinks: int = 0  # how often vLLM's own hit has shrunk below its search
     has_skipped_gap: bool = False  # a search has ended inside vLLM's own hit, and was repeated
     repeats_load: bool = False  # vLLM has discarded one, so the next does not overlap its reads
-    rechecked: set[tuple[int, bytes]] = field(default_factory=set)  # see rechecks.py
+    rechecked: set[tuple[int, bytes]] = field(default_factory=set)  # see lookahead.py
     slow_steps: int = 0  # in which vLLM passed it over; see queue.py
     yielded_steps: int = 0  # in which it gave way to earlier hits, likewise
     awaited_loader: TrackedRequest | None = None  # see shared_loads.py

@@ -9,7 +9,7 @@ judge says how much of the hit is worth its reads.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Generator, Mapping, Sequence
 from typing import NamedTuple, Protocol, TypeVar
 
 from ..._adapter.hints import Hint
@@ -20,8 +20,11 @@ from ..._client.forecasts import Forecast
 from ..._client.groups import longest_hit
 from .._common.hosts import Answer
 from .._common.messages import Question
+from .managers import Managers, Probe
 from .prompt import Prompt
 
+# So many may be open. The manager reads one after another.
+MAX_PREFETCHES = 8
 # Blocks that were found can be evicted before they are leased.
 _MAX_SHORTER_LEASES = 3
 # So many keys fit one question.
@@ -32,6 +35,9 @@ _FIRST_PAUSE_S, _MAX_PAUSE_S = 0.001, 0.05
 # vLLM does not poll while it has no room for the request. A pause between two polls counts as at
 # most this part of the timeout.
 _LONGEST_PAUSE = 0.1
+
+# A save cannot keep a peer's copy warm, so that does not count as stored.
+_ON_THIS_HOST = bytes([Source.DRAM, Source.SSD])
 
 _log = RateLimitedLog()
 
@@ -77,17 +83,16 @@ class Search:
     """The engine has the tokens before `tokens`.
 
     With `overlap`, the prefix may still be arriving when the hit is known. Windows and states are
-    read before that, as far as the query budget has room for them.
+    read before that, as far as the query budget has room for them. A prefetch leases nothing.
     """
 
     def __init__(
         self,
-        ask: Callable[[Question], Answer],
+        managers: Managers,
         prompt: Prompt,
         tokens: range,
-        timeout_s: float,
-        handoff: Handoff,
-        sliding: bool,
+        handoff: Handoff = NO_HANDOFF,
+        is_prefetch: bool = False,
         overlap: bool = False,
         judge: Judge | None = None,
         is_first: bool = False,
@@ -97,19 +102,38 @@ class Search:
         self.timed_out = False
         self.was_limited = False  # by the query budget or a full pool
         self.started_s = time.monotonic()
-        self._ask, self._rules, self._keys = ask, prompt.rules, prompt.keys
+        self._managers, self._rules, self._keys = managers, prompt.rules, prompt.keys
         self._partial_keys = prompt.partial_keys
         self._start, self._end = tokens.start, prompt.rules.floor(tokens.stop)
         self._reusable = prompt.rules.reusable(prompt.request.num_tokens)
-        self._timeout_s, self._sliding, self._overlap = timeout_s, sliding, overlap
+        self._timeout_s = managers.timeout_s * (MAX_PREFETCHES if is_prefetch else 1)
+        self._is_prefetch, self._overlap = is_prefetch, overlap
         self._judge = judge  # until it has chosen
         self._is_new_request = is_first  # until its first lease
         self._answers: list[Answer] = []
+        self._own_hit = Probe(managers)
         self._steps = self._run(handoff)
 
     @property
     def holds_lease(self) -> bool:
         return bool(self._answers)
+
+    def ask_about_own_hit(self, tokens: int) -> None:
+        """Call it before the first poll(), so that the answer comes first."""
+        groups, chains = self._rules.groups, self._rules.chains
+        self._own_hit.ask({n: self._keys(n, groups[n].blocks(tokens)) for n in chains})
+
+    def take_stored_tokens(self) -> int:
+        """How much of that hit the managers have too, so that only the rest is saved again.
+
+        Without an answer it is all offered, and they skip the blocks that are in their pools.
+        """
+        tokens = []
+        for number, sources in zip(self._rules.chains, self._own_hit.poll(), strict=False):
+            leading_blocks = len(sources) - len(sources.lstrip(_ON_THIS_HOST))
+            tokens.append(leading_blocks * self._rules.groups[number].block_tokens)
+        self._own_hit.close()
+        return min(tokens, default=0)
 
     def poll(self) -> Hit | None:
         """Do not call it again once it has returned a hit or raised."""
@@ -124,6 +148,7 @@ class Search:
     def close(self) -> None:
         """Releases the leases."""
         self._steps.close()
+        self._own_hit.close()
         self._release()
 
     def _run(self, handoff: Handoff) -> _Steps[Hit]:
@@ -178,7 +203,7 @@ class Search:
         keys = {number: self._keys(number, some) for number, some in blocks.items()}
         hint = Hint(HandoffStep.AWAIT, handoff.name, left_s)
         try:
-            answer = self._ask(Question(keys, lease=False, hint=hint))
+            answer = self._managers.ask(Question(keys, lease=False, hint=hint))
             self._answers.append(answer)
             while answer.poll() is None and time.monotonic() < handoff.deadline_s:
                 yield
@@ -279,12 +304,17 @@ class Search:
     def _send(
         self, keys: dict[int, Chain], lease: bool, overlap: bool = False, min_rate: int = 0
     ) -> _Steps[list[bytes]]:
-        # Leases that held a part of the budget and waited for more could block each other.
-        wait = not self._answers
-        question = Question(keys, lease, self._sliding, wait, within_s=self._timeout_s)
-        if lease and self._is_new_request:
-            question, self._is_new_request = question._replace(new_request=True), False
-        answer = self._ask(question._replace(overlap=overlap, min_rate=min_rate))
+        if self._is_prefetch:
+            hint = Hint("prefetch") if lease else None
+            answer = self._managers.ask(Question(keys, lease, hint=hint))
+        else:
+            # Leases that held a part of the budget and waited for more could block each other.
+            wait = not self._answers
+            question = Question(keys, lease, sliding=True, wait=wait, within_s=self._timeout_s)
+            if lease and self._is_new_request:
+                question, self._is_new_request = question._replace(new_request=True), False
+            question = question._replace(overlap=overlap, min_rate=min_rate)
+            answer = self._managers.ask_urgently(question)
         self._answers.append(answer)
         if (sources := (yield from self._await(answer))) is None:
             self.timed_out = True

@@ -96,7 +96,7 @@ class Scheduler:
         self._managers = managers = Managers(options, [geometry, *others])
         ranks = {rank for each in managers.geometries for rank in each.first_slots}
         self.saves = Saves(rules, blocks, len(ranks))
-        self._lost_prefixes = LostPrefixes(managers.ask, blocks, options.query_timeout_s)
+        self._lost_prefixes = LostPrefixes(managers, blocks)
         self._planner = SavePlanner(rules, blocks, self.saves, self._lost_prefixes)
         self._retains = Retains()
         self._handoffs = Handoffs(managers, self.saves, options)

@@ -420,7 +420,7 @@ class Engine(Driver):
         lost = self.side._lost_prefixes
         with mock.patch("orbitkv.vllm._scheduler.lost_prefixes._PAUSE_S", 0):
             self.ask(PREFIX[:50])
-        while lost._answer:
+        while lost._probe:
             lost.poll()
         return {"in_manager": hits, "in_vllm": self.ask(PREFIX[:50])["cached"]}
 
