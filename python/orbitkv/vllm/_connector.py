@@ -252,7 +252,7 @@ class OrbitKVConnector(off.AnyMode):
 
     def get_kv_connector_stats(self) -> Stats | None:
         if isinstance(self._side, Scheduler):
-            self.recorder.add(DECLINED, *self._side.declined.take())
+            self.recorder.add(DECLINED, *self._side.outcomes.take_declined())
         return super().get_kv_connector_stats()
 
     def shutdown(self) -> None:

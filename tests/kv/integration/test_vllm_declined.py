@@ -92,7 +92,7 @@ def test_each_request_is_counted_once_and_each_reason_is_logged_once(
             side.plan(SimpleNamespace(preempted_req_ids="r", num_scheduled_tokens={}))
             compute(request)
         side.remove("r")
-        assert side.declined.take() == expected
+        assert side.outcomes.take_declined() == expected
     assert caplog.text.count("OrbitKV does not") == len({reason for _, reason, _ in expected})
     assert [line.stop for line in lines(caplog.text)] == [STOPS.get(case, "not_cached")] * 2
 

@@ -342,7 +342,7 @@ def test_positions_out_of_order_end_the_caching_of_one_request(
     assert save.hashes == hashes(2, 1)
     assert "not cached any more" in caplog.text
     engine.side.remove("broken")
-    assert engine.side.declined.take() == []
+    assert engine.side.outcomes.take_declined() == []
 
 
 def walk(engine, queue):

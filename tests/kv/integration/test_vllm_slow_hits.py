@@ -46,13 +46,13 @@ def engine_on(kv, manager, model=DENSE, bytes_per_s=PREFILL_BYTES_PER_S):
     engine = stand_in.Engine(manager, model, 2 * BLOCKS)
     kv.callback(engine.close)
     for position in 1, 10_000:
-        prefills = engine._scheduler._slow_hits._rule.prefills
+        prefills = engine._scheduler._costs.prefills
         prefills.note(TOKENS, position, BLOCK_BYTES / bytes_per_s)
     return engine
 
 
 def skipped(engine):
-    declined = engine._scheduler.declined.take()
+    declined = engine._scheduler.outcomes.take_declined()
     return sum(tokens for _, reason, tokens in declined if reason == "slow_source") // TOKENS
 
 

@@ -22,19 +22,17 @@ class PrefillControl:
     def __init__(self, scheduler: Any, label: Callable[[int], object]) -> None:
         self._scheduler, self._label = scheduler, label
         self._clip_chunk = scheduler._clip_prefill_chunk_end
-        self._requeued: list[Any] = []  # that vLLM has not admitted again
 
-    def before_each_step(self, action: Callable[[], None]) -> None:
+    def around_each_step(self, before: Callable[[], None], after: Callable[[], None]) -> None:
         schedule = self._scheduler.schedule
 
-        def schedule_after_action(*args: Any, **kwargs: Any) -> Any:
-            action()
+        def schedule_between(*args: Any, **kwargs: Any) -> Any:
+            before()
             step = schedule(*args, **kwargs)
-            if self._requeued:
-                self._forget_preemptions()
+            after()
             return step
 
-        self._scheduler.schedule = schedule_after_action
+        self._scheduler.schedule = schedule_between
 
     def set_clip(self, clip: Clip | None) -> None:
         """vLLM calls it for every running request in each step, so remove it when it is idle."""
@@ -56,14 +54,10 @@ class PrefillControl:
             scheduler._preempt_request(request, time.monotonic())
         finally:
             scheduler.collect_stats = collects_stats
-        self._requeued.append(request)
 
-    def _forget_preemptions(self) -> None:
+    def forget_preemption(self, request: Any) -> None:
         """Not before the admission, in which vLLM would count the request's own tokens as a hit."""
-        for request in list(self._requeued):
-            if request.status.name != "PREEMPTED":
-                self._requeued.remove(request)
-                request.num_preemptions -= 1
+        request.num_preemptions -= 1
 
     def set_loaded_tokens(self, request: Any, tokens: int) -> None:
         """Those that its client is told, until its first token.

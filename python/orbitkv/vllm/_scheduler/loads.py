@@ -7,9 +7,11 @@ load, vLLM learns of a failure before it computes from those blocks. step_loads.
 
 from __future__ import annotations
 
+import functools
 import time
 from collections.abc import Callable, Sequence
 
+from ..._adapter.break_even import Cut
 from ..._client.errors import Error, RateLimitedLog
 from .._common.messages import MARKS, Transfer
 from .._common.overlap import Start
@@ -17,6 +19,7 @@ from .._internals.release import skips_reading
 from .._internals.scheduling import allow_another_load, keep_state_at
 from .._start.config import Options
 from .batching import Batching
+from .costs import CostModel
 from .handoffs import Handoffs
 from .lookahead import Lookahead
 from .managers import Managers
@@ -25,17 +28,15 @@ from .prompt import Prompt
 from .queue import Queue
 from .request import LOADERS, State, TrackedRequest
 from .routers import Routers
-from .search import NO_HANDOFF, Hit, Search
+from .search import NO_HANDOFF, Hit, Judge, Search
 from .shared_loads import first_hash, is_second, should_wait
-from .slow_hits import SlowHits
-from .starts import Starts
 
 # vLLM's own hit can shrink in every step. After so many times, a search covers half of it too.
 _MAX_SHRINKS = 2
 
 
 class Loads:
-    """`record` takes the time of each search and whether it failed."""
+    """`record` takes the time of each search and whether it failed. `skip` is as CostModel's."""
 
     def __init__(
         self,
@@ -44,14 +45,14 @@ class Loads:
         managers: Managers,
         handoffs: Handoffs,
         routers: Routers,
-        slow_hits: SlowHits,
-        starts: Starts,
+        costs: CostModel,
+        skip: Callable[[TrackedRequest, Hit, Sequence[Cut]], range],
         outcomes: Outcomes,
         record: Callable[[float, bool], None],
     ) -> None:
         self._options, self._managers, self._record = options, managers, record
-        self._handoffs, self._routers, self._slow_hits = handoffs, routers, slow_hits
-        self._starts, self._outcomes = starts, outcomes
+        self._handoffs, self._routers, self._skip = handoffs, routers, skip
+        self._costs, self._outcomes = costs, outcomes
         self.queue = queue = Queue(batching)
         self._lookahead = Lookahead(queue, managers, batching, self._wanted_tokens)
         self._batching = batching
@@ -98,9 +99,7 @@ class Loads:
         if self._leaves_out_partial_block(request, range(own_hit, hit.tokens)):
             hit = hit._replace(tokens=request.prompt.rules.floor(hit.tokens))
         if hit.tokens > own_hit:
-            request.start, request.delay_s = self._starts.choose(
-                request, range(own_hit, hit.tokens)
-            )
+            request.start, request.delay_s = self._costs.choose(request, range(own_hit, hit.tokens))
         if request.start is Start.RECOMPUTED:
             is_branch = hit.seen_tokens > hit.tokens
             hit = Hit(own_hit, own_hit, hit.seen_tokens if is_branch else own_hit)
@@ -240,15 +239,16 @@ class Loads:
         if request.shrinks >= _MAX_SHRINKS:
             tokens = range(request.prompt.rules.floor(tokens.start // 2), tokens.stop)
         request.hit = None
-        request.outcome.begin_wait("lookup")
-        request.outcome.search_has_failed = False
+        judge = None  # The answers of other hosts have no forecasts.
+        if self._costs.may_decline(request) and not self._managers.are_several:
+            judge = Judge(self._costs.break_even.min_rate, functools.partial(self._skip, request))
         request.search = Search(
             self._managers,
             request.prompt,
             tokens,
             request.handoff,
             overlap=not request.repeats_load,
-            judge=self._slow_hits.judge_of(request),
+            judge=judge,
             is_first=not request.has_searched,
         )
         request.has_searched, request.asked_step = True, self.queue.step
@@ -278,7 +278,7 @@ class Loads:
         except Error as error:
             self._log.warn("a query failed, so the prefix is computed: %s", error)
             hit, failed = _nothing_after(search.tokens.start), True
-            request.outcome.search_has_failed = True
+            search.has_failed = True
         request.prompt.lookup.stored_tokens = search.take_stored_tokens()
         self._record(time.monotonic() - search.started_s, failed)
         if not self._is_worth_loading(request, hit.tokens - hit.start):
@@ -304,17 +304,17 @@ class Loads:
     ) -> Transfer | None:
         """vLLM has given the request blocks, and expects these tokens to be loaded into them."""
         request.prompt.lookup.found_tokens = range(0)
-        is_tail = request.is_racing and request.has_raced  # Its other tokens have been counted.
         if request.search and request.hit:
             request.prompt.lookup.found_tokens = range(request.hit.start, request.hit.tokens)
             end = min(request.search.tokens.stop, request.prompt.request.num_tokens - 1)
-            wanted = end - request.own_hit
+            wanted = end - request.own_hit - request.skipped_tokens
             usable = self._usable_hit(request).tokens - request.own_hit
-            wanted = usable if is_tail else wanted - request.skipped_tokens
+            if request.outcome.is_in_second_load:  # Its other tokens have been counted.
+                wanted = usable
             self._managers.local.cache.count_prompt(wanted, usable)
         request.load, request.load_step = tokens, self.queue.step
         self._outcomes.admit(request)
-        self._starts.admit(request)
+        self._costs.admit(request)
         if not tokens:
             self.run(request)
             return None
@@ -334,7 +334,6 @@ class Loads:
         for request in self.queue.fallen_back():
             self._enter(request, State.QUEUED)
         self.queue.end_step()
-        self._starts.end_step()
         self.poll()
         self._lookahead.step()
         transfers, self._transfers = self._transfers, {}
@@ -381,7 +380,6 @@ class Loads:
 
     def remove(self, request: TrackedRequest) -> None:
         """A load that is under way still ends and is reported: vLLM keeps its blocks until then."""
-        self._outcomes.finish(request)
         if request.load:
             self._handoffs.release(request)
         else:  # The client's next try may still want the handoff.
@@ -389,6 +387,7 @@ class Loads:
         self._enter(request, State.ENDED)
 
     def _enter(self, request: TrackedRequest, state: State) -> None:
+        before = request.state
         self.queue.move(request, state)
         if state not in (State.SEARCHING, State.ANSWERED, State.LOADING, State.OVERLAPPING):
             self._end_search(request)
@@ -401,8 +400,7 @@ class Loads:
             request.rechecked.clear()
             request.repeats_load = request.has_skipped_gap = False
         request.awaited_loader, request.awaits_prefetch = None, False
-        self._outcomes.follow(request)
-        self._slow_hits.races.follow(request)
+        self._outcomes.follow(request, before)
 
     def _end_search(self, request: TrackedRequest) -> None:
         if request.search:

@@ -207,6 +207,10 @@ class Prompt:
                 hash_bytes=len(request.block_hashes[0]),
             )
 
+    def end_of_media(self) -> int:
+        places = (feature.mm_position for feature in self.request.mm_features or ())
+        return max((place.offset + place.length for place in places), default=0)
+
     def _text_tokens(self) -> int:
         offsets = (feature.mm_position.offset for feature in self.request.mm_features)
         tokens: int = min(offsets, default=self.request.num_tokens)

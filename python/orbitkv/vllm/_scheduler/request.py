@@ -6,11 +6,9 @@ import enum
 import time
 from dataclasses import dataclass, field
 
-from ..._adapter.reasons import Reason
-from ..._adapter.request_line import RequestLine, Stop
+from ..._adapter.request_line import RequestLine
 from ..._client.cache import Source
 from .._common.overlap import Start
-from .._common.request_params import always_loads
 from .announcement import Announcement
 from .prompt import Prompt
 from .search import Handoff, Hit, Search
@@ -41,26 +39,18 @@ class Outcome(RequestLine):
     start: Start = Start.AT_END
     began_ns: int = field(default_factory=time.time_ns)
     ended_ns: int | None = None  # when its latest load was added
-    waits_s: dict[str, float] = field(default_factory=lambda: {"lookup": 0.0, "load": 0.0})
+    entered_s: float = 0  # when the request entered its state
+    lookup_wait_s: float = 0  # The rest of `wait_s` was for loads.
     to_compute: range | None = None  # of its prompt, when vLLM first admitted it
     has_run: bool = False
-    is_complete: bool = False  # The manager has counted it, and it changes no more.
-    # Until it has run.
-    search_has_failed: bool = False  # the latest one
     promised_tokens: int = 0  # where its longest load should have ended
-    next_stop: Stop | Reason = Stop.CANCELLED  # if its latest load succeeds
-    _wait: tuple[str, float] | None = None  # its kind and its beginning
+    stays_open: bool = False  # when it runs, because it may yet load the end of its hit
+    is_complete: bool = False  # The manager has counted it, and it changes no more.
 
-    def begin_wait(self, kind: str) -> None:
-        self.end_wait()
-        if not self.is_complete:
-            self._wait = kind, time.monotonic()
-
-    def end_wait(self) -> None:
-        if self._wait:
-            (kind, began_s), self._wait = self._wait, None
-            self.waits_s[kind] += time.monotonic() - began_s
-            self.wait_s = sum(self.waits_s.values())
+    @property
+    def is_in_second_load(self) -> bool:
+        """Whether it has returned to the queue for that end."""
+        return self.has_run and not self.stays_open and not self.is_complete
 
 
 @dataclass(eq=False)
@@ -89,8 +79,6 @@ class TrackedRequest:
     has_searched: bool = False
     start: Start = Start.AT_END  # of the latest answer
     delay_s: float = 0  # that this start causes for the batch
-    is_racing: bool = False  # See races.py.
-    has_raced: bool = False  # It has computed the head of a raced hit.
     # These start over whenever it has run.
     shrinks: int = 0  # how often vLLM's own hit has shrunk below its search
     has_skipped_gap: bool = False  # a search has ended inside vLLM's own hit, and was repeated
@@ -102,13 +90,9 @@ class TrackedRequest:
     shared_load_deadline_s: float | None = None  # for all its waits for the loads of others
 
     def uncounted(self, tokens: int) -> range:
-        """Of the first tokens of its latest load. If vLLM evicts a raced head, some come twice."""
+        """Of the first tokens of its latest load. A second load may repeat some of the first."""
         counted = self.outcome.engine_hit + self.outcome.loaded
         return range(max(self.load.start, counted), self.load.start + tokens)
-
-    @property
-    def always_loads(self) -> bool:
-        return self.announcement is not None or always_loads(self.prompt.request)
 
     @property
     def is_hit_in_pool(self) -> bool:
@@ -137,8 +121,8 @@ class TrackedRequest:
         rules = self.prompt.rules
         return rules.groups[rules.chains[0]].block_tokens
 
-    def load_sources(self) -> bytes:
-        """The Source of each such block, from the first of its latest load on."""
+    def sources_of(self, tokens: range) -> bytes:
+        """The Source of each such block, for these tokens of its latest load."""
         hit, prefetched, size = self.hit, self.prefetched, self.source_block_tokens
         if hit is None:
             return b""
@@ -147,12 +131,10 @@ class TrackedRequest:
         if prefetched:  # The search has found these in the pool.
             first, end = prefetched.start // size, prefetched.seen_tokens // size
             sources[first:end] = prefetched.sources[: end - first]
-        return bytes(sources[self.load.start // size :])
+        return bytes(sources[tokens.start // size :][: -(-len(tokens) // size)])
 
     def tokens_by_source(self, tokens: range) -> dict[int, int]:
-        """Of these tokens of its latest load."""
-        size, first = self.source_block_tokens, self.load.start
-        sources = self.load_sources()[(tokens.start - first) // size :][: -(-len(tokens) // size)]
+        size, sources = self.source_block_tokens, self.sources_of(tokens)
         counts = {source: sources.count(source) * size for source in set(sources)}
         if sources and len(tokens) % size:
             counts[sources[-1]] -= size - len(tokens) % size

@@ -9,9 +9,11 @@ judge says how much of the hit is worth its reads.
 from __future__ import annotations
 
 import time
-from collections.abc import Generator, Mapping, Sequence
-from typing import NamedTuple, Protocol, TypeVar
+from collections.abc import Callable, Generator, Mapping, Sequence
+from typing import NamedTuple, TypeVar
 
+from ..._adapter.break_even import Cut
+from ..._adapter.cuts import Located, cuts_of
 from ..._adapter.hints import Hint
 from ..._client.cache import HandoffStep, Source
 from ..._client.chains import Chain
@@ -53,19 +55,9 @@ class Hit(NamedTuple):
     skipped_tokens: int = 0  # that follow and are cached too, but are faster to recompute
 
 
-class Found(NamedTuple):
-    """The blocks of one group, from the search's first token on."""
-
-    sources: bytes
-    forecasts: Sequence[Forecast] = ()
-
-
-class Judge(Protocol):
-    def min_rate(self, tokens: range) -> int:
-        """The bytes per second from which such a hit is loaded without a choice."""
-
-    def choose(self, start: int, found: Mapping[int, Found], asked_s: float) -> range:
-        """The end of the hit that should be recomputed. It may be empty."""
+class Judge(NamedTuple):
+    min_rate: Callable[[range, int], int]  # as BreakEven.min_rate
+    skip: Callable[[Hit, Sequence[Cut]], range]  # as CostModel.skip
 
 
 class Handoff(NamedTuple):
@@ -99,11 +91,10 @@ class Search:
     ) -> None:
         self.tokens = tokens
         self.expected_tokens = tokens.start  # where the hit will probably end, as far as is known
-        self.timed_out = False
+        self.timed_out = self.has_failed = False
         self.was_limited = False  # by the query budget or a full pool
         self.started_s = time.monotonic()
-        self._managers, self._rules, self._keys = managers, prompt.rules, prompt.keys
-        self._partial_keys = prompt.partial_keys
+        self._managers, self._prompt, self._rules = managers, prompt, prompt.rules
         self._start, self._end = tokens.start, prompt.rules.floor(tokens.stop)
         self._reusable = prompt.rules.reusable(prompt.request.num_tokens)
         self._timeout_s = managers.timeout_s * (MAX_PREFETCHES if is_prefetch else 1)
@@ -121,7 +112,7 @@ class Search:
     def ask_about_own_hit(self, tokens: int) -> None:
         """Call it before the first poll(), so that the answer comes first."""
         groups, chains = self._rules.groups, self._rules.chains
-        self._own_hit.ask({n: self._keys(n, groups[n].blocks(tokens)) for n in chains})
+        self._own_hit.ask({n: self._prompt.keys(n, groups[n].blocks(tokens)) for n in chains})
 
     def take_stored_tokens(self) -> int:
         """How much of that hit the managers have too, so that only the rest is saved again.
@@ -168,11 +159,13 @@ class Search:
         ends = range(hit.tokens + size, stop, size)[-(_MAX_PARTIAL_KEYS // len(groups)) :]
         if not ends:
             return hit
-        found = yield from self._send(dict.fromkeys(groups, self._partial_keys(ends)), lease=False)
+        found = yield from self._send(
+            dict.fromkeys(groups, self._prompt.partial_keys(ends)), lease=False
+        )
         stored = [end for end, *each in zip(ends, *found, strict=True) if Source.MISS not in each]
         if not stored:
             return hit
-        keys = dict.fromkeys(groups, self._partial_keys(stored[-1:]))
+        keys = dict.fromkeys(groups, self._prompt.partial_keys(stored[-1:]))
         leased = yield from self._send(keys, lease=True)
         if any(Source.MISS in sources for sources in leased):
             return hit
@@ -200,7 +193,7 @@ class Search:
         if "/" not in handoff.name or handoff.tokens <= self._start or left_s <= 0:
             return False
         blocks = self._needed(self._rules.chains + self._rules.tails, handoff.tokens)
-        keys = {number: self._keys(number, some) for number, some in blocks.items()}
+        keys = {number: self._prompt.keys(number, some) for number, some in blocks.items()}
         hint = Hint(HandoffStep.AWAIT, handoff.name, left_s)
         try:
             answer = self._managers.ask(Question(keys, lease=False, hint=hint))
@@ -217,18 +210,16 @@ class Search:
         rules = self._rules
         found, forecasts = yield from self._lease_unless_slow(rules.chains, self._end)
         tokens = seen = self._longest(rules.chains, found)
-        if (
-            any(forecasts) and seen > self._reusable
-        ):  # A cut or a race must leave a token to compute.
+        if any(forecasts) and seen > self._reusable:  # A cut must leave a token to compute.
             self._release()
             self._end, self.tokens = self._reusable, range(self._start, self._reusable)
             return (yield from self._lease_longest())
         if any(forecasts):
-            return (yield from self._lease_worthwhile(seen, [*map(Found, found, forecasts)]))
+            return (yield from self._lease_worthwhile(seen, found, forecasts))
         if rules.tails and tokens > self._start:
             leased, forecasts = yield from self._lease_unless_slow(rules.tails, tokens)
             if any(forecasts):
-                return (yield from self._lease_worthwhile(seen, [*map(Found, found)]))
+                return (yield from self._lease_worthwhile(seen, found, [[]] * len(found)))
             if any(Source.MISS in sources for sources in leased):
                 tokens = yield from self._lease_shorter(tokens - rules.step)
         return Hit(self._start, tokens, seen, found[0])
@@ -237,25 +228,35 @@ class Search:
         self, numbers: list[int], tokens: int
     ) -> _Steps[tuple[list[bytes], list[list[Forecast]]]]:
         """If there are forecasts, the blocks were only found."""
-        min_rate = self._judge.min_rate(range(self._start, tokens)) if self._judge else 0
+        wanted, min_rate = range(self._start, tokens), 0
+        if self._judge:
+            min_rate = self._judge.min_rate(wanted, self._managers.bytes_of(self._rules, wanted))
         sources = yield from self._question(self._needed(numbers, tokens), min_rate=min_rate)
         return sources, self._answers[-1].forecasts() if min_rate and any(sources) else []
 
-    def _lease_worthwhile(self, seen: int, chains: list[Found]) -> _Steps[Hit]:
+    def _lease_worthwhile(
+        self, seen: int, found: list[bytes], forecasts: list[list[Forecast]]
+    ) -> _Steps[Hit]:
         """A hit can be cut only where its windows and states are cached, so it finds them all."""
         rules, judge, self._judge = self._rules, self._judge, None
         assert judge is not None
-        found = dict(zip(rules.chains, chains, strict=True))
         self._release()
         if seen == self._start:
             return Hit(seen, seen, seen)
         if rules.tails:
             below = {number: self._all(number, seen) for number in rules.tails}
-            sources = yield from self._question(below, lease=False)
-            tails = map(Found, sources, self._answers[-1].forecasts())
-            found.update(zip(rules.tails, tails, strict=True))
+            found = found + (yield from self._question(below, lease=False))
+            forecasts = forecasts + self._answers[-1].forecasts()
             self._release()
-        skipped = judge.choose(self._start, found, self.started_s)
+        groups = rules.chains + rules.tails
+        located = [
+            Located(rules.groups[number], self._managers.block_bytes(number), sources, forecast)
+            for number, sources, forecast in zip(groups, found, forecasts, strict=True)
+        ]
+        # The time of an encoder is not measured, so the tokens of media are always loaded.
+        shortest = self._prompt.end_of_media()
+        cuts = cuts_of(located, self._start, rules.step, self.started_s, shortest)
+        skipped = judge.skip(Hit(self._start, cuts[-1].tokens, seen, found[0]), cuts)
         self._end = self.expected_tokens = skipped.start if skipped else seen
         hit = yield from self._lease_longest()
         if skipped and skipped.stop < seen:  # The prompt branches off there.
@@ -297,7 +298,7 @@ class Search:
         """A lease ends at a group's first miss. At the timeout it gets what has arrived."""
         if not any(blocks.values()):
             return [b""] * len(blocks)
-        keys = {number: self._keys(number, some) for number, some in blocks.items()}
+        keys = {number: self._prompt.keys(number, some) for number, some in blocks.items()}
         overlap = self._overlap and self._rules.chains[0] in blocks
         return (yield from self._send(keys, lease, overlap, min_rate))
 

@@ -14,7 +14,6 @@ import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from ..._adapter.break_even import BreakEven
 from ..._adapter.hints import Retains
 from ..._client.errors import Error, RateLimitedLog
 from ..._client.groups import Group
@@ -30,7 +29,7 @@ from .._internals.scheduling import count_hit_again, free_unread_blocks
 from .._start.config import Options
 from .announcement import Announcement
 from .batching import Batching
-from .declined import DeclinedTokens
+from .costs import CostModel
 from .handoffs import Handoffs
 from .loads import Loads
 from .lost_prefixes import LostPrefixes
@@ -43,10 +42,7 @@ from .resume import junction, passed_partial_block, resume_point, retention
 from .routers import Routers
 from .save_planner import SavePlanner
 from .saves import Saves
-from .slow_hits import SlowHits
-from .starts import Starts
 from .step_loads import StepLoads
-from .step_times import StepTimes
 
 if TYPE_CHECKING:
     from vllm.config import VllmConfig
@@ -80,14 +76,13 @@ class Scheduler:
     ) -> None:
         size = vllm_config.cache_config.block_size
         self._rules = rules = rules or Rules({0: Group(size)}, size, size)
-        self._options, self._batching = options, batching or Batching()
-        self._block_manager = blocks
+        self._batching = batching = batching or Batching()
+        self._options, self._block_manager = options, blocks
         self._writes = options.is_producer and may_save
         self._requests: dict[str, TrackedRequest] = {}
         self._arrivals = itertools.count()
         self._passes = 0  # the plans so far that had a forward pass
         self._log = RateLimitedLog()
-        self.declined = DeclinedTokens(options, may_save, rules.step)
 
         self.weights = weights or Weights(UnseenEngine())
         self._generation = self.weights.suffix
@@ -101,7 +96,15 @@ class Scheduler:
         self._retains = Retains()
         self._handoffs = Handoffs(managers, self.saves, options)
         self.routers = Routers(managers, self.saves, rules.groups[geometry.group].block_tokens)
-        self._start_loads(record, control)
+        self._costs = costs = CostModel(options, rules, batching, managers, self._requests)
+        self.outcomes = outcomes = Outcomes(options, managers, may_save, rules.step)
+        self._races: Races | None = None
+        if control:
+            callbacks = self._requeue, batching.is_paused
+            self._races = Races(control, managers, costs, outcomes, self._requests, *callbacks)
+        skip = (self._races or costs).skip
+        parts = self._handoffs, self.routers, costs, skip, outcomes
+        self._loads = Loads(options, batching, managers, *parts, record)
         self._step_loads = StepLoads(rules.step, blocks, self.saves, len(ranks))
         self._requeued: set[str] = set()  # whose preemption the next step will report
         self._last_drop = self._drop_count = 0
@@ -113,21 +116,6 @@ class Scheduler:
             # A router should prefer this engine only for blocks that it would load.
             if options.is_consumer:
                 self.routers.join_vllms_stream(blocks.block_pool, self._generation)
-
-    def _start_loads(
-        self, record: Callable[[float, bool], None], control: PrefillControl | None
-    ) -> None:
-        options, batching, managers = self._options, self._batching, self._managers
-        rule, requests = BreakEven(), self._requests
-        self._times = times = StepTimes(batching, requests, rule.prefills)
-        self._races = Races(
-            control, managers, batching, times, requests, self.declined.count_raced, self._requeue
-        )
-        self._slow_hits = slow_hits = SlowHits(options, managers, rule, times, self._races)
-        self._starts = Starts(options, times, self._rules)
-        outcomes = Outcomes(options, managers, self.declined)
-        parts = self._handoffs, self.routers, slow_hits, self._starts, outcomes
-        self._loads = Loads(options, batching, managers, *parts, record)
 
     def close(self) -> None:
         self._managers.local.cache.close()
@@ -221,7 +209,7 @@ class Scheduler:
         self.routers.admit(prompt)
         transfer = self._loads.admit(request, tables, load)
         if transfer and request.start in (Start.AT_ONCE, Start.IN_MID_COPY):
-            transfer.start, transfer.costs = request.start, self._starts.costs_of_overlap(request)
+            transfer.start, transfer.costs = request.start, self._costs.costs_of_overlap(request)
             transfer.load_number = request.load_number = self._step_loads.add(request)
 
     def sources(self, request_id: str, tokens: int) -> dict[int, int]:
@@ -279,11 +267,11 @@ class Scheduler:
         plan.earlier_passes, plan.has_pass = self._passes, bool(scheduled)
         if plan.has_pass:
             self._passes += 1
-        plan.patience_s = self._starts.patience_s
+        plan.patience_s = self._costs.patience_s
         plan.starts_at_once = self._rules.overlaps_loads
         plan.waits_for_layers = self._rules.waits_for_layers
         self._step_loads.note_step(plan, scheduled)
-        self._times.begin_step(step, bool(plan.awaited))
+        self._costs.begin_step(step, bool(plan.awaited))
         for request_id in step.preempted_req_ids or ():
             is_handled = request_id in scheduled or request_id in self._requeued
             if request_id in self._requests and not is_handled:
@@ -382,7 +370,7 @@ class Scheduler:
 
     def _follow_copies(self, ended: Report) -> None:
         for number in ended.failed_loads:
-            self._starts.pause()
+            self._costs.pause()
             for reader in self._step_loads.fail(number):
                 # vLLM discards the others with the first step in which they read the load.
                 if reader.state in IN_BATCH and reader.prompt.request.status.name == "PREEMPTED":
@@ -391,17 +379,17 @@ class Scheduler:
             if request := self._step_loads.rank_ended(number):
                 self._loads.end_load(request)
         if ended.copies:
-            self._starts.note_copies(ended.copies)
+            self._costs.note_copies(ended.copies)
 
     def _fail_in_step(self, request: TrackedRequest) -> None:
-        if not request.has_raced:  # vLLM would count the head that it has computed as a hit.
+        if not request.outcome.is_in_second_load:  # vLLM would count what it has computed as a hit.
             count_hit_again(request.prompt.request)
         self._step_loads.leave(request.id)
         self._loads.fail_in_step(request)
         self._requeue(request)
 
     def take_events(self) -> Sequence[Any]:
-        self._times.end_step()  # vLLM calls no other hook after every step.
+        self._costs.end_step()  # vLLM calls no other hook after every step.
         return self.routers.take_events(busy=bool(self._requests))
 
     # Weights.

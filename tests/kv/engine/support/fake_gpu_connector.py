@@ -74,9 +74,9 @@ class FaultyLayersConnector(FakeGpuConnector):
     def set_xfer_handshake_metadata_pp_aware(self, metadata):
         super().set_xfer_handshake_metadata_pp_aware(metadata)
         layer_loads.copies_take(self._scheduler, lambda: 2)
-        self._scheduler._starts.pause = lambda: None
-        self._scheduler._times.first_prefill_s = lambda tokens: 0
-        self._scheduler._times.end_step = lambda: None
+        self._scheduler._costs.pause = lambda: None
+        self._scheduler._costs.first_prefill_s = lambda tokens: 0
+        self._scheduler._costs.end_step = lambda: None
         self._scheduler._options.timeout_s = 60  # A pass waits for 3 s.
 
     def register_kv_caches(self, kv_caches):

@@ -13,8 +13,8 @@ from orbitkv.vllm._worker.copies import Copy
 
 def copies_take(side, part):
     """`part` returns the share of a step's budget that the next copy takes."""
-    starts = side._starts
-    starts._copy_s = lambda load: part() * starts._budget_s
+    costs = side._costs
+    costs._copy_s = lambda load: part() * costs._budget_s
 
 
 def divide_layers():

@@ -162,7 +162,7 @@ class Host:
         """The connector must not measure steps that take no time."""
         self.runner.takes_time = takes_time
         if self.source not in ("offloading", "none"):
-            times = self.scheduler.connector._scheduler._times
+            times = self.scheduler.connector._scheduler._costs
             if takes_time:
                 del times.begin_step
             else:

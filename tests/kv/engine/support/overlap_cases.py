@@ -52,7 +52,7 @@ class Layers:
         loads._await = want_and_await
         layer_loads.defer_stages(self._before)
         allow_any_copy(engine)
-        engine.side._times.first_prefill_s = lambda tokens: 0
+        engine.side._costs.first_prefill_s = lambda tokens: 0
         if admission == "early":
             layer_loads.copies_take(engine.side, lambda: 2)
             worker_loads.Load.fits_under_its_pass = lambda load, now_s: load.ended_stages > 0
@@ -204,7 +204,7 @@ def stalled_manager(engine):
     """A load whose first layer has not come stays out of the batch. Returns the others' tokens."""
     (right,) = prepare(engine, PROMPTS[:1])
     layer_loads.copies_take(engine.side, lambda: 2)
-    engine.side._times.first_prefill_s = lambda tokens: 1000
+    engine.side._costs.first_prefill_s = lambda tokens: 1000
     engine.add(PROMPTS[0], 4)
     engine.answer_together()
     freeze(engine.manager)
@@ -269,7 +269,7 @@ def raced_tail(engine, failures):
     (right,) = replies(engine, [race_cases.PROMPT], 4, salt="computed")
     race_cases.leave_to_disk(engine, race_cases.PROMPT)
     layer_loads.copies_take(engine.side, lambda: 2)
-    engine.side._times.first_prefill_s = lambda tokens: 0
+    engine.side._costs.first_prefill_s = lambda tokens: 0
     with engine.failing(failures):
         engine.add(race_cases.PROMPT, 4)
         race = race_cases.step_until(engine, race_cases.Phase.COMPUTING)

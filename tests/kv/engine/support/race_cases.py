@@ -16,7 +16,7 @@ from vllm_driver import halve_next_load
 from vllm_training import harmless
 
 from orbitkv.vllm._scheduler import races
-from orbitkv.vllm._scheduler.race import Phase
+from orbitkv.vllm._scheduler.races import Phase
 
 HIT = 512
 ALWAYS_LOAD = {"orbitkv.always_load": True}
@@ -28,19 +28,19 @@ def steer(side, read_s, prefill_s):
 
     Returns the patches, which make it race whatever the clock says.
     """
-    times, start = side._times, side._races.start
+    costs, start = side._costs, races.Races._start
 
-    def start_with_forecast(race, wait_s, backlog_tokens):
+    def start_with_forecast(self, race, wait_s, backlog_tokens):
         race.token_s = race._forecast_token_s = read_s
-        return start(race, 0, 0)
+        return start(self, race, 0, 0)
 
-    times._decodes_s.clear()
+    costs._decodes_s.clear()
     return [
         mock.patch.object(races, "_MIN_GAIN_S", 0),
-        mock.patch.object(times, "end_step", lambda: None),
-        mock.patch.object(times.prefills, "token_s", lambda position: prefill_s),
-        mock.patch.object(side._races, "start", start_with_forecast),
-        mock.patch.object(side._slow_hits, "min_rate", lambda request, tokens: 1 << 40),
+        mock.patch.object(costs, "end_step", lambda: None),
+        mock.patch.object(costs.prefills, "token_s", lambda position: prefill_s),
+        mock.patch.object(races.Races, "_start", start_with_forecast),
+        mock.patch.object(costs.break_even, "min_rate", lambda tokens, nbytes: 1 << 40),
     ]
 
 

@@ -72,19 +72,19 @@ class MarkingEngine(Driver):
         """By chance instead of by the clock: which hits load in their step, or are recomputed."""
         side = self.scheduler.connector._scheduler
         layer_loads.copies_take(side, lambda: rng.choice([0.3, 0.3, 0.3, 2]))
-        starts = side._starts
-        starts.pause = lambda: None
-        starts._recompute_s = lambda load: rng.choice([0.3, 0.3, 2, 2]) * starts._budget_s
+        costs = side._costs
+        costs.pause = lambda: None
+        costs._recompute_s = lambda load: rng.choice([0.3, 0.3, 2, 2]) * costs._budget_s
 
     def _disturb_layers(self, rng):
         """Requests run at any point of their loads, whose layers may be slow, late or lost."""
         side = self.scheduler.connector._scheduler
         layer_loads.copies_take(side, lambda: rng.choice([0.3, 2, 2]))
-        side._times.first_prefill_s = lambda tokens: 0
+        side._costs.first_prefill_s = lambda tokens: 0
         loads.Load.fits_under_its_pass = lambda load, now_s: rng.random() < 0.5
 
         def delay_or_fail(slots):
-            late_s = 0.05 + side._starts.patience_s
+            late_s = 0.05 + side._costs.patience_s
             time.sleep(rng.choices([0, 0.03, late_s], [10, 10, 1])[0])
             return rng.random() > 0.05
 
@@ -161,9 +161,10 @@ class MarkingEngine(Driver):
         self.forget()
         if angles and salt:  # The salt does not reach that cache.
             self.engine.reset_encoder_cache()
+        options = self.scheduler.connector._scheduler._options
         with (
             mock.patch.object(self.scheduler.scheduler_config, "long_prefill_token_threshold", 0),
-            mock.patch.object(self.scheduler.connector._scheduler._slow_hits, "_is_on", False),
+            mock.patch.object(options, "recompute_slow_hits", False),
             mock.patch.object(self.scheduler, "max_num_scheduled_tokens", MAX_TOKENS),
             self._model.register_forward_hook(harmless(keep), with_kwargs=True),
         ):

@@ -173,7 +173,7 @@ class Run:
         side, read_s = self.engine.scheduler.connector._scheduler, 0.2 / 256
         for patch in race_cases.steer(side, read_s, read_s / speed):
             self._patches.enter_context(patch)
-        count_load = side._races._control.count_load if side._races._control else None
+        count_load = side._races._control.count_load if side._races else None
 
         def count_join(*args):
             self._counts["raced_hits"] += 1

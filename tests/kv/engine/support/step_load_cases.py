@@ -235,7 +235,7 @@ def stalled_manager(engine):
 
 def short_hit_beside_a_decode(engine):
     """Two decode steps take as long as a prefill of 200 tokens. Returns the hits."""
-    times, hits = engine.side._times, {}
+    times, hits = engine.side._costs, {}
     prompts = {"short": tokens(1, 129), "long": tokens(2, 257), "always": tokens(3, 129)}
     engine.leave_to_manager([*prompts.values(), [*PREFIX[::-1], 5]])
     times.end_step = lambda: None

@@ -109,7 +109,7 @@ class Engine(Driver):
 
     def load_asynchronously(self):
         """As a dense model does with hits that are too long for their step."""
-        self.side._starts._paused_until_s = math.inf
+        self.side._costs._paused_until_s = math.inf
 
     def loaded_bytes(self):
         return self.manager.metric("orbitkv_load_bytes_total")

@@ -190,7 +190,7 @@ class Driver(Training):
         wait = copier.wait
         copier.wait = lambda copy: time.sleep(pass_s / 5) or wait(copy)
         scheduler = self.engine.engine_core.engine_core.scheduler
-        scheduler.connector._scheduler._starts._paused_until_s = float("inf")
+        scheduler.connector._scheduler._costs._paused_until_s = float("inf")
         self.add([1, 2, 3], 20)
         while not any("tokens" in result for result in self.results.values()):
             self.step()
