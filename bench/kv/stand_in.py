@@ -55,7 +55,7 @@ class Engine:
             "_start.config", "_common.messages", "_common.rules", "_scheduler.side"
         )
         config = config_of(manager)
-        self.short_loads = 0
+        self.short_loads, self._report = 0, messages.Report
         ids = range(longest + 1)
         table = [SimpleNamespace(block_id=i, is_null=False, block_hash=None) for i in ids]
         self._table = table
@@ -182,7 +182,7 @@ class Engine:
             SimpleNamespace(
                 finished_recving=list(plan.loads),
                 invalid_block_ids=set(),
-                kv_connector_worker_meta=SimpleNamespace(saves=list(plan.saves)),
+                kv_connector_worker_meta=self._report(saves=list(plan.saves)),
             )
         )
         if missing_blocks:

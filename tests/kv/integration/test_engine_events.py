@@ -63,6 +63,7 @@ class Pod:
         rules = parts.Rules({0: Group(SIZE)}, SIZE // 2, SIZE)
         self.side = parts.Scheduler(config, options, self.geometry, blocks, (), rules)
         kv.callback(self.side.close)
+        self.report = parts.Report
         self.blocks = manager.connect().namespace("model", 1 << 20)
 
     def prefill(self, prompt, name="r"):
@@ -94,7 +95,7 @@ class Pod:
         for save in plan.saves.values():
             keys = self.geometry.stored_keys(save.hashes)
             self.blocks.save(keys, bytes(len(keys) << 20))
-        ended = SimpleNamespace(saves=list(plan.saves))
+        ended = self.report(saves=list(plan.saves))
         self.side.update(
             SimpleNamespace(finished_recving=list(plan.loads), kv_connector_worker_meta=ended)
         )

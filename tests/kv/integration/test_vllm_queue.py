@@ -33,7 +33,7 @@ class Engine:
             batching=module.Batching(**batching),
         )
         kv.callback(self.side.close)
-        self.announcement_in = parts.announcement_in
+        self.parts = parts
         self.manager, self.blocks = manager, manager.connect().namespace("model", BLOCK_BYTES)
 
     def cache(self, keys):
@@ -45,7 +45,7 @@ class Engine:
         request.num_tokens = request.num_prompt_tokens = len(keys) * TOKENS + 1
         vars(request).update(mm_features=None, lora_request=lora, priority=priority)
         request.kv_transfer_params = params
-        self.side.add(request, self.announcement_in(params))
+        self.side.add(request, self.parts.announcement_in(params))
         return request
 
     def match(self, request, own_hit=0):
@@ -66,7 +66,7 @@ class Engine:
         return self.side.plan(SimpleNamespace(preempted_req_ids=(), num_scheduled_tokens=scheduled))
 
     def report(self, loads=(), saves=()):
-        ended = SimpleNamespace(saves=list(saves))
+        ended = self.parts.Report(saves=list(saves))
         self.side.update(SimpleNamespace(finished_recving=loads, kv_connector_worker_meta=ended))
 
 

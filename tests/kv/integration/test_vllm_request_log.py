@@ -129,7 +129,7 @@ def test_a_full_query_budget(kv, monkeypatch, caplog):
     ask = side._managers.ask_urgently
     side._managers.ask_urgently = lambda each: ask(each._replace(sliding=False, overlap=False))
     request.num_computed_tokens = admit(side, request)
-    side._loads.run(side._requests["r"])
+    side._loads.go_on(side._requests["r"])
     side.remove("r")
     assert lines(caplog.text) == [Line(145, "budget", ram=4 * TOKENS)]
 

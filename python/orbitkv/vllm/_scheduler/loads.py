@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import functools
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from ..._adapter.break_even import Cut
 from ..._client.errors import Error, RateLimitedLog
-from .._common.messages import MARKS, Transfer
+from .._common.messages import MARKS, Report, Transfer
 from .._common.overlap import Start
 from .._internals.release import skips_reading
-from .._internals.scheduling import allow_another_load, keep_state_at
+from .._internals.scheduling import allow_another_load, count_hit_again, keep_state_at
 from .._start.config import Options
 from .batching import Batching
 from .costs import CostModel
@@ -26,10 +26,11 @@ from .managers import Managers
 from .outcomes import Outcomes
 from .prompt import Prompt
 from .queue import Queue
-from .request import LOADERS, State, TrackedRequest
+from .request import IN_BATCH, LOADERS, State, TrackedRequest
 from .routers import Routers
 from .search import NO_HANDOFF, Hit, Judge, Search
-from .shared_loads import first_hash, is_second, should_wait
+from .shared_loads import first_hash, is_second
+from .step_loads import StepLoads
 
 # vLLM's own hit can shrink in every step. After so many times, a search covers half of it too.
 _MAX_SHRINKS = 2
@@ -48,12 +49,13 @@ class Loads:
         costs: CostModel,
         skip: Callable[[TrackedRequest, Hit, Sequence[Cut]], range],
         outcomes: Outcomes,
+        step_loads: StepLoads,
         record: Callable[[float, bool], None],
     ) -> None:
         self._options, self._managers, self._record = options, managers, record
         self._handoffs, self._routers, self._skip = handoffs, routers, skip
-        self._costs, self._outcomes = costs, outcomes
-        self.queue = queue = Queue(batching)
+        self._costs, self._outcomes, self._step_loads = costs, outcomes, step_loads
+        self.queue = queue = Queue(batching, options.query_timeout_s)
         self._lookahead = Lookahead(queue, managers, batching, self._wanted_tokens)
         self._batching = batching
         self._transfers: dict[str, Transfer] = {}  # for the next plan, by request id
@@ -73,29 +75,64 @@ class Loads:
 
     # vLLM's question. It repeats it in each step until it admits the request.
 
-    def answer(self, request: TrackedRequest, own_hit: int) -> int | None:
-        """The tokens that can be loaded after vLLM's own hit, or None if it must ask again."""
-        self._update_state(request, own_hit)
-        if not self.queue.claim_adapter_slot(request):
+    def answer(self, request: TrackedRequest, own_hit: int, may_load: bool) -> int | None:
+        """The tokens that can be loaded after vLLM's own hit, or None if it must ask again.
+
+        vLLM asks only about a request without blocks. After a load, it has discarded them.
+        """
+        self.leave_batch(request)  # vLLM may have preempted it, and not have reported that yet.
+        request.own_hit, request.start, request.delay_s = own_hit, Start.AT_END, 0
+        if request.state is State.LOAD_ENDED:
+            # If vLLM must ask again, it returns the request to its ordinary queue. That would
+            # otherwise stay ahead of those that hold blocks, and could wait forever for their room.
+            self._discard_load(request, repeats=_may_repeat_load(request))
+            self.queue.claim_adapter_slot(request)
+            self.queue.pass_over(request)
             return None
+        if request.state is State.LOADING:
+            self._requeue_waiters(request)
+            self._enter(request, State.LOAD_DISCARDED)  # Another try might fail for ever.
+        elif request.state in (State.SEARCHING, State.ANSWERED):
+            self._requeue_if_stale(request)
+
+        if self._step_loads.holds_back(request.prompt.request, own_hit):
+            self.queue.pass_over(request)
+            return None
+        if not may_load:
+            self._handoffs.release(request)
+            request.end_search()
+            if request.state is not State.LOAD_DISCARDED:
+                self._enter(request, State.ANSWERED)
+            return 0
+        if not self.queue.claim_adapter_slot(request) or not self._find_hit(request):
+            return None
+        return self._offer_hit(request)
+
+    def _requeue_if_stale(self, request: TrackedRequest) -> None:
+        """A search also answers for any own hit that ends inside it."""
+        searched = request.search.tokens if request.search else range(0)
+        if request.own_hit < searched.start:
+            request.shrinks += 1
+        if request.own_hit not in searched or request.own_hit % request.prompt.rules.step:
+            self._enter(request, State.QUEUED)
+
+    def _find_hit(self, request: TrackedRequest) -> bool:
+        """Whether it is known."""
         if request.state is State.QUEUED:
             self._leave_queue(request)
-        if request.state is State.QUEUED:
-            if not request.prompt.awaits_adapter():
-                self.queue.note_refusal()
-            return None
         request.asked_step = self.queue.step
         if request.state is State.SEARCHING:
             self._poll(request)
         if request.state is State.SEARCHING:
             self.queue.pass_over(request)
-            return None
-        if _ends_inside_own_hit(request) and not request.has_skipped_gap:
+        elif _ends_inside_own_hit(request) and not request.has_skipped_gap:
             request.has_skipped_gap, request.shrinks = True, 0
             self._enter(request, State.QUEUED)
-            return self.answer(request, own_hit)
+            return self._find_hit(request)
+        return request.state not in (State.QUEUED, State.SEARCHING)
 
-        hit = self._usable_hit(request)
+    def _offer_hit(self, request: TrackedRequest) -> int | None:
+        own_hit, hit = request.own_hit, self._usable_hit(request)
         if self._leaves_out_partial_block(request, range(own_hit, hit.tokens)):
             hit = hit._replace(tokens=request.prompt.rules.floor(hit.tokens))
         if hit.tokens > own_hit:
@@ -103,7 +140,7 @@ class Loads:
         if request.start is Start.RECOMPUTED:
             is_branch = hit.seen_tokens > hit.tokens
             hit = Hit(own_hit, own_hit, hit.seen_tokens if is_branch else own_hit)
-        if not self._is_its_turn(request, range(own_hit, hit.tokens)):
+        if not self.queue.is_its_turn(request, range(own_hit, hit.tokens)):
             return None
         if request.prompt.rules.sparse:
             _keep_branch_point(request.prompt, hit)
@@ -132,72 +169,6 @@ class Loads:
         if is_repeated and load.stop != rules.last_point(prompt.request.num_prompt_tokens):
             return True
         return self._batching.caches_prefixes and is_second(prompt, load, self.queue.of(*LOADERS))
-
-    def _is_its_turn(self, request: TrackedRequest, load: range) -> bool:
-        if not load:
-            return self.queue.admit_to_batch(request, request.own_hit)
-        loaders, timeout_s = self.queue.of(*LOADERS), self._options.query_timeout_s
-        if self._batching.caches_prefixes and should_wait(request, load, loaders, timeout_s):
-            self.queue.pass_over(request)
-            return False
-        if request.start is Start.AT_ONCE:
-            return self.queue.admit_to_batch(request, load.stop)
-        return self.queue.admit_load(request)
-
-    def pass_over(self, request: TrackedRequest, own_hit: int) -> None:
-        """The answer is that vLLM must ask again, for a reason that ends within a few steps."""
-        self._update_state(request, own_hit)
-        self.queue.pass_over(request)
-
-    def decline(self, request: TrackedRequest, own_hit: int) -> None:
-        """The answer is that nothing can be loaded, whatever the managers have."""
-        self._update_state(request, own_hit)
-        self._handoffs.release(request)
-        self._end_search(request)
-        if request.state is not State.LOAD_DISCARDED:
-            self._enter(request, State.ANSWERED)
-
-    def requeue(self, request: TrackedRequest, own_hit: int) -> None:
-        """vLLM has discarded the request's load and blocks. The answer is that it must ask again.
-
-        That returns the request to the ordinary queue. It would otherwise stay ahead of those that
-        hold blocks, and could wait forever for their room.
-        """
-        request.own_hit = own_hit
-        self._requeue_waiters(request)
-        allow_another_load(request.prompt.request)
-        if _may_repeat_load(request):
-            request.repeats_load = True
-            self._enter(request, State.QUEUED)
-        else:
-            self._enter(request, State.LOAD_DISCARDED)
-        self.queue.claim_adapter_slot(request)
-        self.queue.pass_over(request)
-
-    def _update_state(self, request: TrackedRequest, own_hit: int) -> None:
-        """vLLM asks only about a request without blocks. After a load, it has discarded them."""
-        request.own_hit, request.start, request.delay_s = own_hit, Start.AT_END, 0
-        if request.state is State.LOADING:
-            self._requeue_waiters(request)
-        if request.state in (State.LOADING, State.LOAD_DISCARDED):
-            self._enter(request, State.LOAD_DISCARDED)  # Another try might fail for ever.
-        elif request.search and own_hit < request.search.tokens.start:
-            request.shrinks += 1
-            self._enter(request, State.QUEUED)
-        elif request.state is not State.QUEUED and not self._has_usable_search(request):
-            self._enter(request, State.QUEUED)
-
-    def _requeue_waiters(self, loader: TrackedRequest) -> None:
-        """Its load has failed. Their hits have the same source, and would fail one by one."""
-        for waiter in self.queue.of(State.ANSWERED):
-            if waiter.awaited_loader is loader:
-                self._enter(waiter, State.QUEUED)
-
-    def _has_usable_search(self, request: TrackedRequest) -> bool:
-        """A search also answers for any own hit that ends inside it."""
-        if request.search is None or request.own_hit % request.prompt.rules.step:
-            return False
-        return request.own_hit in request.search.tokens
 
     def _leave_queue(self, request: TrackedRequest) -> None:
         """Starts a search, or finds that none is needed. Otherwise the request stays QUEUED."""
@@ -257,7 +228,7 @@ class Loads:
         self._enter(request, State.SEARCHING)
         self._poll(request)
 
-    def poll(self) -> None:
+    def _poll_all(self) -> None:
         """Sends the questions that should not wait for vLLM to ask."""
         for request in self._lookahead.take_grown():
             self._enter(request, State.QUEUED)
@@ -299,10 +270,9 @@ class Loads:
 
     # The other events.
 
-    def admit(
-        self, request: TrackedRequest, tables: Sequence[list[int]], tokens: range
-    ) -> Transfer | None:
+    def admit(self, request: TrackedRequest, tables: Sequence[list[int]], tokens: range) -> None:
         """vLLM has given the request blocks, and expects these tokens to be loaded into them."""
+        self._step_loads.admit(request, tables[0])
         request.prompt.lookup.found_tokens = range(0)
         if request.search and request.hit:
             request.prompt.lookup.found_tokens = range(request.hit.start, request.hit.tokens)
@@ -316,60 +286,99 @@ class Loads:
         self._outcomes.admit(request)
         self._costs.admit(request)
         if not tokens:
-            self.run(request)
-            return None
-        load = _transfer(request.prompt, tables, tokens)
-        if request.hit:
-            load.awaits_reads = not request.is_hit_in_pool
-        self._transfers[request.id] = load
+            self._run(request)
+            return
+        load = self._transfers[request.id] = _transfer(request.prompt, tables, tokens)
+        load.awaits_reads = request.hit is not None and not request.is_hit_in_pool
         request.first_loaded_hash = first_hash(request.prompt, tokens)
-        if request.start is Start.AT_ONCE:
-            self._enter(request, State.OVERLAPPING)
-        else:
-            self._enter(request, State.LOADING)
-        return load
+        self._enter(request, State.OVERLAPPING if request.start is Start.AT_ONCE else State.LOADING)
+        if request.start in (Start.AT_ONCE, Start.IN_MID_COPY):
+            load.start, load.costs = request.start, self._costs.costs_of_overlap(request)
+            load.load_number = request.load_number = self._step_loads.add(request)
+
+    def go_on(self, request: TrackedRequest) -> None:
+        """vLLM runs a request that has blocks: after or during its load, or after more input."""
+        if request.state is State.LOADING and request.start is Start.IN_MID_COPY:
+            self._enter(request, State.OVERLAPPING)  # The load keeps its leases.
+            return
+        has_loaded = request.state is State.LOAD_ENDED
+        if has_loaded and request.prompt.request.num_computed_tokens < request.load.stop:
+            self._requeue_waiters(request)
+        self._run(request)
+
+    def _run(self, request: TrackedRequest) -> None:
+        self._handoffs.release(request)
+        self._enter(request, State.RUNNING)
 
     def end_step(self) -> dict[str, Transfer]:
         """vLLM has asked its last question of this step. Returns the new loads."""
         for request in self.queue.fallen_back():
             self._enter(request, State.QUEUED)
         self.queue.end_step()
-        self.poll()
+        self._poll_all()
         self._lookahead.step()
         transfers, self._transfers = self._transfers, {}
         return transfers
 
-    def end_load(self, request: TrackedRequest) -> None:
+    def update(self, ended: Iterable[TrackedRequest], report: Report) -> list[TrackedRequest]:
+        """Takes a step's results. Returns the requests that vLLM has preempted for failed loads."""
+        for request in ended:
+            if request.load_number is None:  # Otherwise it may only run.
+                self._end_load(request)
+        preempted = []
+        for number in report.failed_loads:
+            self._costs.pause()
+            for reader in self._step_loads.fail(number):
+                # vLLM discards the others with the first step in which they read the load.
+                if reader.state in IN_BATCH and reader.prompt.request.status.name == "PREEMPTED":
+                    self._fail_in_step(reader)
+                    preempted.append(reader)
+        for number in report.ended_loads:
+            if loader := self._step_loads.rank_ended(number):
+                self._end_load(loader)
+        if report.copies:
+            self._costs.note_copies(report.copies)
+        self._poll_all()
+        return preempted
+
+    def _end_load(self, request: TrackedRequest) -> None:
         """Every rank has ended it. Only vLLM's next call shows whether it has discarded it."""
         if request.state is State.OVERLAPPING:
-            self.run(request)
+            self._run(request)
         elif request.state is State.LOADING:
             if not _may_repeat_load(request):
                 self._handoffs.release(request)
             self._enter(request, State.LOAD_ENDED)
 
-    def join_batch(self, request: TrackedRequest) -> None:
-        """vLLM runs it, while its load goes on and keeps its leases."""
-        self._enter(request, State.OVERLAPPING)
+    def _fail_in_step(self, request: TrackedRequest) -> None:
+        if not request.outcome.is_in_second_load:  # vLLM would count what it has computed as a hit.
+            count_hit_again(request.prompt.request)
+        self._step_loads.leave(request.id)
+        if request.state is State.OVERLAPPING:  # The copy may only have been late.
+            self._discard_load(request, repeats=True)
+        else:
+            self._enter(request, State.QUEUED)
 
-    def fail_in_step(self, request: TrackedRequest) -> None:
-        """vLLM has preempted the request. The copy may only have been late, so it loads again."""
-        if request.state is not State.OVERLAPPING:
-            return
+    def _discard_load(self, request: TrackedRequest, repeats: bool) -> None:
         self._requeue_waiters(request)
         allow_another_load(request.prompt.request)
-        request.repeats_load = True
-        self._enter(request, State.QUEUED)
+        if repeats:
+            request.repeats_load = True
+            self._enter(request, State.QUEUED)
+        else:
+            self._enter(request, State.LOAD_DISCARDED)
 
-    def run(self, request: TrackedRequest) -> None:
-        has_loaded = request.state is State.LOAD_ENDED
-        if has_loaded and request.prompt.request.num_computed_tokens < request.load.stop:
-            self._requeue_waiters(request)
-        self._handoffs.release(request)
-        self._enter(request, State.RUNNING)
+    def _requeue_waiters(self, loader: TrackedRequest) -> None:
+        """Its load has failed. Their hits have the same source, and would fail one by one."""
+        for waiter in self.queue.of(State.ANSWERED):
+            if waiter.awaited_loader is loader:
+                self._enter(waiter, State.QUEUED)
 
-    def preempt(self, request: TrackedRequest) -> None:
-        self._enter(request, State.QUEUED)
+    def leave_batch(self, request: TrackedRequest) -> None:
+        """vLLM has taken its blocks. After a reset, it may have asked about the request since."""
+        if request.state in IN_BATCH:
+            self._step_loads.leave(request.id)
+            self._enter(request, State.QUEUED)
 
     def change_keys(self, request: TrackedRequest) -> None:
         """The weights have changed. A load that is under way keeps its lease."""
@@ -380,6 +389,7 @@ class Loads:
 
     def remove(self, request: TrackedRequest) -> None:
         """A load that is under way still ends and is reported: vLLM keeps its blocks until then."""
+        self._step_loads.leave(request.id)
         if request.load:
             self._handoffs.release(request)
         else:  # The client's next try may still want the handoff.
@@ -390,7 +400,7 @@ class Loads:
         before = request.state
         self.queue.move(request, state)
         if state not in (State.SEARCHING, State.ANSWERED, State.LOADING, State.OVERLAPPING):
-            self._end_search(request)
+            request.end_search()
             request.load_number = None
         if state is State.QUEUED:
             request.prompt.lookup.stored_tokens = 0
@@ -401,11 +411,6 @@ class Loads:
             request.repeats_load = request.has_skipped_gap = False
         request.awaited_loader, request.awaits_prefetch = None, False
         self._outcomes.follow(request, before)
-
-    def _end_search(self, request: TrackedRequest) -> None:
-        if request.search:
-            request.search.close()
-            request.search = None
 
 
 def _transfer(prompt: Prompt, tables: Sequence[list[int]], tokens: range) -> Transfer:

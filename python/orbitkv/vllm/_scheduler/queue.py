@@ -24,8 +24,10 @@ import operator
 from collections.abc import Collection
 from dataclasses import dataclass, field
 
+from .._common.overlap import Start
 from .batching import Batching
 from .request import IN_BATCH, LOADERS, State, TrackedRequest
+from .shared_loads import should_wait
 
 # Beyond the free places. With these, the next place that is freed does not stand empty.
 _SPARE_LOADS = 2
@@ -62,9 +64,9 @@ class _Walk:
 
 
 class Queue:
-    def __init__(self, batching: Batching) -> None:
+    def __init__(self, batching: Batching, timeout_s: float) -> None:
         self.step = 0
-        self._batching = batching
+        self._batching, self._timeout_s = batching, timeout_s
         self._by_state: dict[State, list[TrackedRequest]] = {state: [] for state in State}
         self._walk = _Walk()
         self._has_backlog = False  # whether the last step left any request without blocks
@@ -133,18 +135,19 @@ class Queue:
     def may_search(self) -> bool:
         """A request further back would lease its blocks long before it can use them."""
         if (
-            self._open_places() + _SPARE_SEARCHES <= 0
-            or not _leave_room(self._walk.slow, _MIN_SLOW, self._batching.total_blocks)
-            or not _leave_room(self._walk.next, _MIN_NEXT, self._batching.free_blocks())
+            self._open_places() + _SPARE_SEARCHES > 0
+            and _leave_room(self._walk.slow, _MIN_SLOW, self._batching.total_blocks)
+            and _leave_room(self._walk.next, _MIN_NEXT, self._batching.free_blocks())
+            and self._count_leases() < _MAX_LEASES
         ):
-            return False
-        # A search that polls for a handoff holds nothing most of the time.
-        requests = self.of(State.SEARCHING, State.ANSWERED, *LOADERS)
-        return sum(1 for each in requests if each.search and each.search.holds_lease) < _MAX_LEASES
-
-    def note_refusal(self) -> None:
-        """vLLM has asked about a request that may not search."""
+            return True
         self._walk.refusals += 1
+        return False
+
+    def _count_leases(self) -> int:
+        """A search that polls for a handoff holds nothing most of the time."""
+        requests = self.of(State.SEARCHING, State.ANSWERED, *LOADERS)
+        return sum(1 for each in requests if each.search and each.search.holds_lease)
 
     def is_unasked(self, request: TrackedRequest) -> bool:
         """Whether vLLM has long stopped its walks before this request, which has a search."""
@@ -179,7 +182,17 @@ class Queue:
         elif request.state is State.SEARCHING and not (request.handoff and request.handoff.tokens):
             self._walk.slow.add(request)
 
-    def admit_to_batch(self, request: TrackedRequest, cached: int) -> bool:
+    def is_its_turn(self, request: TrackedRequest, load: range) -> bool:
+        """For a request whose hit is known. `load` begins at vLLM's own hit, and may be empty."""
+        may_share = load and self._batching.caches_prefixes
+        if may_share and should_wait(request, load, self.of(*LOADERS), self._timeout_s):
+            self.pass_over(request)
+            return False
+        if load and request.start is not Start.AT_ONCE:
+            return self._admit_load(request)
+        return self._admit_to_batch(request, load.stop)
+
+    def _admit_to_batch(self, request: TrackedRequest, cached: int) -> bool:
         """Whether a request that awaits no load may run now. If not, it reserves the next place."""
         loads = self[State.LOADING]
         ahead = [load for load in loads if load.rank < request.rank and not self._is_slow(load)]
@@ -197,7 +210,7 @@ class Queue:
         miss.yielded_steps += 1
         return miss.yielded_steps <= _RESERVED_STEPS
 
-    def admit_load(self, request: TrackedRequest) -> bool:
+    def _admit_load(self, request: TrackedRequest) -> bool:
         """The same for the start of a load. Behind slow loads, it reserves nothing."""
         ahead = self[State.LOADING]
         if request.is_hit_in_pool:  # A slow disk or peer must not hold it up.

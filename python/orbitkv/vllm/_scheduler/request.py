@@ -89,6 +89,11 @@ class TrackedRequest:
     awaited_loader: TrackedRequest | None = None  # see shared_loads.py
     shared_load_deadline_s: float | None = None  # for all its waits for the loads of others
 
+    def end_search(self) -> None:
+        if self.search:
+            self.search.close()
+            self.search = None
+
     def uncounted(self, tokens: int) -> range:
         """Of the first tokens of its latest load. A second load may repeat some of the first."""
         counted = self.outcome.engine_hit + self.outcome.loaded

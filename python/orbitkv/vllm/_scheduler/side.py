@@ -25,7 +25,7 @@ from .._common.overlap import Start
 from .._common.rules import Rules
 from .._internals.racing import PrefillControl
 from .._internals.release import skips_reading
-from .._internals.scheduling import count_hit_again, free_unread_blocks
+from .._internals.scheduling import free_unread_blocks
 from .._start.config import Options
 from .announcement import Announcement
 from .batching import Batching
@@ -96,18 +96,18 @@ class Scheduler:
         self._retains = Retains()
         self._handoffs = Handoffs(managers, self.saves, options)
         self.routers = Routers(managers, self.saves, rules.groups[geometry.group].block_tokens)
+        self._step_loads = StepLoads(rules.step, blocks, self.saves, len(ranks))
         self._costs = costs = CostModel(options, rules, batching, managers, self._requests)
         self.outcomes = outcomes = Outcomes(options, managers, may_save, rules.step)
         self._races: Races | None = None
         if control:
-            callbacks = self._requeue, batching.is_paused
+            callbacks = self._preempt_early, batching.is_paused
             self._races = Races(control, managers, costs, outcomes, self._requests, *callbacks)
         skip = (self._races or costs).skip
-        parts = self._handoffs, self.routers, costs, skip, outcomes
+        parts = self._handoffs, self.routers, costs, skip, outcomes, self._step_loads
         self._loads = Loads(options, batching, managers, *parts, record)
-        self._step_loads = StepLoads(rules.step, blocks, self.saves, len(ranks))
         self._requeued: set[str] = set()  # whose preemption the next step will report
-        self._last_drop = self._drop_count = 0
+        self._last_drop = 0
         self._older_than_drop: set[str] = set()  # the requests that had blocks at a drop
 
         events = getattr(vllm_config, "kv_events_config", None)
@@ -159,18 +159,8 @@ class Scheduler:
         tracked = self._requests.get(request.request_id)
         if tracked is None:
             return 0
-        if tracked.state in IN_BATCH:  # vLLM has preempted it, and has not reported that yet.
-            self._leave_batch(tracked)
-        if tracked.state is State.LOAD_ENDED:
-            self._loads.requeue(tracked, own_hit)
-            return None
-        if self._step_loads.holds_back(request, own_hit):
-            self._loads.pass_over(tracked, own_hit)
-            return None
-        if stand_back or not self.weights.is_verified or self.weights.has_foreign_code:
-            self._loads.decline(tracked, own_hit)
-            return 0
-        return self._loads.answer(tracked, own_hit)
+        is_trusted = self.weights.is_verified and not self.weights.has_foreign_code
+        return self._loads.answer(tracked, own_hit, may_load=is_trusted and not stand_back)
 
     def loads_in_step(self, request_id: str) -> bool:
         """For the tokens that match() has just returned."""
@@ -184,11 +174,8 @@ class Scheduler:
         request = self._requests.get(request_id)
         if request is None:
             return
-        if request.state is State.LOADING and request.start is Start.IN_MID_COPY:
-            self._loads.join_batch(request)
-            return
         if request.state in (*LOADERS, State.RUNNING):
-            self._loads.run(request)  # It goes on after a load, or after more input.
+            self._loads.go_on(request)
             return
         prompt, tables = request.prompt, blocks.get_block_ids()
         load = range(request.own_hit, request.own_hit + external_tokens)
@@ -199,18 +186,13 @@ class Scheduler:
         prompt.model = self._model(prompt.request)
         if self._older_than_drop and self._continues_an_older_request(request):
             self._older_than_drop.add(request_id)
-        if self._step_loads:
-            self._step_loads.admit(request, tables[0])
         if self._writes:
             self._planner.admit(prompt, tables, load)
             self._handoffs.begin(prompt)
         else:
             self._planner.admit_without_saves(prompt, load)
         self.routers.admit(prompt)
-        transfer = self._loads.admit(request, tables, load)
-        if transfer and request.start in (Start.AT_ONCE, Start.IN_MID_COPY):
-            transfer.start, transfer.costs = request.start, self._costs.costs_of_overlap(request)
-            transfer.load_number = request.load_number = self._step_loads.add(request)
+        self._loads.admit(request, tables, load)
 
     def sources(self, request_id: str, tokens: int) -> dict[int, int]:
         """How many of the tokens that are being loaded each Source has supplied."""
@@ -235,7 +217,6 @@ class Scheduler:
         if request_id in self._older_than_drop:  # vLLM has cached the blocks that it added since.
             self._older_than_drop.remove(request_id)
             self._block_manager.evict_blocks(self._blocks_of(request_id))
-        self._step_loads.leave(request_id)
         self._handoffs.finish(request_id)
         for hint in self._retains.end(request_id):
             self._managers.send(retention(request, hint))
@@ -287,16 +268,11 @@ class Scheduler:
         return plan
 
     def _preempt(self, request: TrackedRequest) -> None:
-        if request.state in IN_BATCH:  # After a reset, vLLM may have asked about it since.
-            self._leave_batch(request)
+        self._loads.leave_batch(request)
         if self._writes:
             self._planner.preempt(request.prompt)
 
-    def _leave_batch(self, request: TrackedRequest) -> None:
-        self._step_loads.leave(request.id)
-        self._loads.preempt(request)
-
-    def _requeue(self, request: TrackedRequest) -> None:
+    def _preempt_early(self, request: TrackedRequest) -> None:
         """vLLM has preempted it between steps, and may admit it again before it reports that."""
         self._preempt(request)
         self._requeued.add(request.id)
@@ -350,43 +326,20 @@ class Scheduler:
         return plan
 
     def update(self, output: KVConnectorOutput) -> None:
-        for request_id in output.finished_recving or ():
-            request = self._requests.get(request_id)
-            if request and request.load_number is None:  # Otherwise it may only run.
-                self._loads.end_load(request)
-        ended = output.kv_connector_worker_meta
-        for number in getattr(ended, "saves", ()):
+        meta = output.kv_connector_worker_meta
+        report = meta if isinstance(meta, Report) else Report()
+        for number in report.saves:
             self.saves.rank_ended(number)
-        if isinstance(ended, Report):
-            if ended.saves:
-                self.saves.are_failing = ended.stored_nothing
-            for number, succeeded in ended.verdicts:
-                self.saves.rank_computed(number, succeeded)
-            self._managers.receive(ended)
-            if ended.drops:
-                self._follow_drops()
-            self._follow_copies(ended)
-        self._loads.poll()
-
-    def _follow_copies(self, ended: Report) -> None:
-        for number in ended.failed_loads:
-            self._costs.pause()
-            for reader in self._step_loads.fail(number):
-                # vLLM discards the others with the first step in which they read the load.
-                if reader.state in IN_BATCH and reader.prompt.request.status.name == "PREEMPTED":
-                    self._fail_in_step(reader)
-        for number in ended.ended_loads:
-            if request := self._step_loads.rank_ended(number):
-                self._loads.end_load(request)
-        if ended.copies:
-            self._costs.note_copies(ended.copies)
-
-    def _fail_in_step(self, request: TrackedRequest) -> None:
-        if not request.outcome.is_in_second_load:  # vLLM would count what it has computed as a hit.
-            count_hit_again(request.prompt.request)
-        self._step_loads.leave(request.id)
-        self._loads.fail_in_step(request)
-        self._requeue(request)
+        if report.saves:
+            self.saves.are_failing = report.stored_nothing
+        for number, succeeded in report.verdicts:
+            self.saves.rank_computed(number, succeeded)
+        self._managers.receive(report)
+        if report.drops:
+            self._follow_drops()
+        ended = filter(None, map(self._requests.get, output.finished_recving or ()))
+        for request in self._loads.update(ended, report):
+            self._preempt_early(request)
 
     def take_events(self) -> Sequence[Any]:
         self._costs.end_step()  # vLLM calls no other hook after every step.
@@ -429,7 +382,6 @@ class Scheduler:
         last_drop = self._managers.last_drop()
         if last_drop > self._last_drop:
             self._last_drop = last_drop
-            self._drop_count += 1
             self.saves.end_unsent()
             self._older_than_drop = set(filter(self._blocks_of, self._requests))
             evict_all(self._block_manager.block_pool)
@@ -448,7 +400,7 @@ class Scheduler:
     @property
     def _epoch(self) -> int:
         """It rises with new weights and with a drop. Only requests of this epoch save blocks."""
-        return self.weights.epoch + self._drop_count
+        return self.weights.epoch + self._last_drop
 
     def _model(self, request: Request) -> Model:
         lora = request.lora_request

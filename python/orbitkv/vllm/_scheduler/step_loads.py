@@ -66,9 +66,6 @@ class StepLoads:
         # By number, until all ranks have ended it. One that has failed also outlasts its readers.
         self._loads: dict[int, _Load] = {}
 
-    def __bool__(self) -> bool:
-        return bool(self._loads)
-
     @property
     def await_reports(self) -> bool:
         """A failed load that only awaits its request's step must not keep a paused engine busy."""

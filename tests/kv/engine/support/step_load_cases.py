@@ -222,13 +222,13 @@ def stalled_manager(engine):
     for prompt in prompts:
         engine.add(prompt, 2)
     engine.answer_together()
-    engine.side._loads.queue.admit_load = lambda request: False  # One copy for each step.
+    engine.side._loads.queue._admit_load = lambda request: False  # One copy for each step.
     engine.side._options.timeout_s = 0
     freeze(engine.manager)
     for _ in range(6):
         engine.step()
     late = len(late_loads())
-    del engine.side._loads.queue.admit_load
+    del engine.side._loads.queue._admit_load
     os.kill(engine.manager.pid, signal.SIGCONT)
     return {"late": late, "cached": [result["cached"] for result in engine.finish()]}
 
