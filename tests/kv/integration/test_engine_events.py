@@ -50,7 +50,7 @@ class Pod:
         )
         for name in "vllm.distributed.kv_events", "vllm.v1.core.kv_cache_utils":
             monkeypatch.setitem(sys.modules, name, kinds)
-        self.module = importlib.import_module("orbitkv.vllm._scheduler.events")
+        self.module = importlib.import_module("orbitkv.vllm._scheduler.routers")
         monkeypatch.setattr(self.module, "time", SimpleNamespace(monotonic=lambda: self.now_s))
         config, options = configure(parts, manager, writes=True)
         options.is_consumer = reads
@@ -172,7 +172,7 @@ def test_only_blocks_that_the_manager_has_completely_are_seen(kv, start, parts):
 def test_an_eviction_between_the_answer_and_its_step_is_not_missed(start, manager):
     pod = start(manager)
     pod.prefill(A)
-    assert pod.side.routers._events._question.wait() == 12
+    assert pod.side.routers._question.wait() == 12
     empty_pool(manager)
     pod.side.remove("r")
     pod.drain()

@@ -95,7 +95,8 @@ class Scheduler:
         self._planner = SavePlanner(rules, blocks, self.saves, self._lost_prefixes)
         self._retains = Retains()
         self._handoffs = Handoffs(managers, self.saves, options)
-        self.routers = Routers(managers, self.saves, rules.groups[geometry.group].block_tokens)
+        block_tokens = rules.groups[geometry.group].block_tokens
+        self.routers = Routers(managers, self.saves, block_tokens, self._generation)
         self._step_loads = StepLoads(rules.step, blocks, self.saves, len(ranks))
         self._costs = costs = CostModel(options, rules, batching, managers, self._requests)
         self.outcomes = outcomes = Outcomes(options, managers, may_save, rules.step)
@@ -112,10 +113,7 @@ class Scheduler:
 
         events = getattr(vllm_config, "kv_events_config", None)
         if events and events.enable_kv_cache_events:
-            self.routers.join_managers_stream(events.topic)
-            # A router should prefer this engine only for blocks that it would load.
-            if options.is_consumer:
-                self.routers.join_vllms_stream(blocks.block_pool, self._generation)
+            self.routers.join_streams(events.topic, blocks.block_pool, options.is_consumer)
 
     def close(self) -> None:
         self._managers.local.cache.close()

@@ -6,12 +6,12 @@ from unittest import mock
 
 import msgspec
 
-HOOKS = ("take_events", "_describe", "_publish", "_publish_prefilled")
+HOOKS = ("take_events", "describe", "publish", "step")
 
 
 def serve(driver, requests, enabled):
     """As Driver.serve, with the CPU time of the hooks and of encoding what they return."""
-    side = driver.engine.engine_core.engine_core.scheduler.connector._scheduler
+    routers = driver.engine.engine_core.engine_core.scheduler.connector._scheduler.routers
     totals = {"events_s": 0, "blocks": 0}
 
     def timed(hook):
@@ -28,9 +28,9 @@ def serve(driver, requests, enabled):
 
     with ExitStack() as undo:
         if not enabled:
-            undo.enter_context(mock.patch.multiple(side, _events=None, _topic=""))
+            undo.enter_context(mock.patch.multiple(routers, _pool=None, _topic=""))
         for name in HOOKS:
-            undo.enter_context(mock.patch.object(side, name, timed(getattr(side, name))))
+            undo.enter_context(mock.patch.object(routers, name, timed(getattr(routers, name))))
         start_s = time.thread_time()
         result = driver.serve(requests)
         driver.drain()
