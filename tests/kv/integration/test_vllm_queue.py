@@ -260,14 +260,14 @@ def test_of_an_own_hit_only_what_the_manager_lacks_is_saved(start, stored, first
 @pytest.mark.parametrize("reason", ["a handoff", "only its last block is being saved"])
 def test_an_own_hit_is_offered_whole(start, reason):
     engine, keys = start(), hashes(24)
-    first, second = engine.add("first", keys[:20]), engine.add("second", keys)
+    params = {"do_remote_decode": reason == "a handoff"}
+    first, second = engine.add("first", keys[:20]), engine.add("second", keys, params=params)
     assert engine.admit(first) == 0
     engine.report(saves=engine.step(first=19 * TOKENS).saves)
     first.num_computed_tokens = 19 * TOKENS
     assert engine.step(first=TOKENS + 1).saves
     if reason == "a handoff":
         engine.cache(keys[:20])
-        second.kv_transfer_params = {"do_remote_decode": True}
     assert engine.admit(second, 20) == 0
     (save,) = engine.step(second=4 * TOKENS + 1).saves.values()
     assert save.hashes == keys

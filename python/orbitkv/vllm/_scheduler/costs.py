@@ -11,7 +11,7 @@ import itertools
 import logging
 import math
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -21,8 +21,8 @@ from .._common.overlap import BUDGET_STEPS, Choice, Costs, Start, choose
 from .._common.request_params import always_loads
 from .._common.rules import Rules
 from .._start.config import Options
-from .batching import Batching
 from .managers import Managers
+from .queue import Queue
 from .request import IN_BATCH, LOADERS, State, TrackedRequest
 from .search import Hit
 
@@ -65,21 +65,13 @@ class _Step:
 
 
 class CostModel:
-    def __init__(
-        self,
-        options: Options,
-        rules: Rules,
-        batching: Batching,
-        managers: Managers,
-        requests: Mapping[str, TrackedRequest],
-    ) -> None:
-        self._options, self._rules = options, rules
-        self._managers, self._requests = managers, requests
+    def __init__(self, options: Options, rules: Rules, managers: Managers, queue: Queue) -> None:
+        self._options, self._rules, self._managers, self._queue = options, rules, managers, queue
         self.break_even = BreakEven()
         self.prefills = self.break_even.prefills  # without the fixed time of a step
         self._passes, self._step_tokens = PrefillTimes(), _GUESSED_STEP_TOKENS
-        if math.isfinite(batching.step_tokens):
-            self._step_tokens = int(batching.step_tokens)
+        if math.isfinite(queue.batching.step_tokens):
+            self._step_tokens = int(queue.batching.step_tokens)
         self._min_tokens = min(_MIN_MEASURED_TOKENS, self._step_tokens // 2 + 1)
         self._long_step_s = 0.0  # of the latest step whose prefill was measured
         self._decodes_s: collections.deque[float] = collections.deque(maxlen=_DECODE_SAMPLES)
@@ -99,9 +91,9 @@ class CostModel:
         tokens, positions, has_media = 0, 0.0, False
         if sum(scheduled.values()) > len(scheduled):
             for request_id, count in scheduled.items():
-                if count == 1 or request_id not in self._requests:
+                if count == 1 or request_id not in self._queue.requests:
                     continue
-                prompt = self._requests[request_id].prompt
+                prompt = self._queue.requests[request_id].prompt
                 request = prompt.request
                 if request.num_computed_tokens + 1 < request.num_tokens:  # Others verify drafts.
                     tokens += count
@@ -180,14 +172,10 @@ class CostModel:
     def _recompute_s(self, load: range) -> float:
         return self.prefills.seconds(load)
 
-    def other_work(self, judged: TrackedRequest) -> tuple[int, bool]:
-        """The tokens that other requests have yet to prefill, and whether any is running."""
-        tokens, is_running = 0, False
-        for each in itertools.islice(self._requests.values(), _MAX_COUNTED_REQUESTS):
-            if each is not judged:
-                tokens += max(each.prompt.request.num_tokens - _tokens_in_hand(each), 0)
-                is_running |= each.state in IN_BATCH
-        return tokens, is_running
+    def backlog_tokens(self, judged: TrackedRequest) -> int:
+        """Those that other requests have yet to prefill."""
+        requests = itertools.islice(self._queue.requests.values(), _MAX_COUNTED_REQUESTS)
+        return sum(_tokens_to_prefill(each) for each in requests if each is not judged)
 
     # Decisions.
 
@@ -199,7 +187,7 @@ class CostModel:
 
     def skip(self, request: TrackedRequest, hit: Hit, cuts: Sequence[Cut]) -> range:
         """The end of a hit on a slow source that should be recomputed. It may be empty."""
-        backlog_tokens, is_running = self.other_work(request)
+        backlog_tokens, is_running = self.backlog_tokens(request), self._queue.count(*IN_BATCH) > 0
         delay_s = self.decode_s * (_STEPS_FOR_A_LOAD if is_running else 1)
         if backlog_tokens >= self._min_tokens:  # The load may end in a step of a prefill.
             delay_s = max(delay_s, self._long_step_s)
@@ -252,8 +240,7 @@ class CostModel:
         if load.start < request.prompt.end_of_media():  # An encoder's time is unknown.
             return False
         # An idle engine has no steps to wait for, and behind other prefills the wait is hidden.
-        backlog_tokens, is_running = self.other_work(request)
-        return is_running and backlog_tokens < self._min_tokens
+        return self._queue.count(*IN_BATCH) > 0 and self.backlog_tokens(request) < self._min_tokens
 
     def admit(self, request: TrackedRequest) -> None:
         if request.load or request.start is Start.RECOMPUTED:
@@ -269,11 +256,13 @@ class CostModel:
             self._link_busy_until_s = begins_s + self._copy_s(request.load)
 
 
-def _tokens_in_hand(tracked: TrackedRequest) -> int:
-    """Those that are computed, or will be loaded."""
+def _tokens_to_prefill(tracked: TrackedRequest) -> int:
+    """Those that are not computed, and will not be loaded."""
     request = tracked.prompt.request
     if tracked.state in LOADERS:
-        return tracked.load.stop
-    if tracked.state is State.RUNNING:
-        return int(request.num_computed_tokens - request.num_in_flight_tokens)
-    return max(tracked.own_hit, tracked.search.expected_tokens if tracked.search else 0)
+        in_hand = tracked.load.stop
+    elif tracked.state is State.RUNNING:
+        in_hand = request.num_computed_tokens - request.num_in_flight_tokens
+    else:
+        in_hand = max(tracked.own_hit, tracked.search.expected_tokens if tracked.search else 0)
+    return max(int(request.num_tokens - in_hand), 0)

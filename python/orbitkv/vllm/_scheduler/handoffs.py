@@ -32,7 +32,7 @@ _MAX_CALLS = 4096
 
 
 @dataclass
-class _Outgoing:
+class Outgoing:
     """The handoff of one API call."""
 
     name: str = field(default_factory=lambda: secrets.token_hex(16))
@@ -46,37 +46,32 @@ class Handoffs:
     def __init__(self, managers: Managers, saves: Saves, options: Options) -> None:
         self._managers, self._saves, self._options = managers, saves, options
         self._ttl_s = max(options.handoff_ttl_s, 0.001)
-        self._by_call: collections.OrderedDict[str, _Outgoing] = collections.OrderedDict()
-        self._by_request: dict[str, _Outgoing] = {}
+        self._by_call: collections.OrderedDict[str, Outgoing] = collections.OrderedDict()
         self._readers: dict[str, set[TrackedRequest]] = {}  # of incoming handoffs, by promise
         # How many have released each of those. The call's other requests may still arrive.
         self._releases: collections.OrderedDict[str, int] = collections.OrderedDict()
         self._log = RateLimitedLog()
 
     def add(self, request: TrackedRequest) -> None:
-        if self.is_wanted_for(request.prompt):
-            self._join(request.id)
+        # An engine that never loads is a prefill engine, whatever the request says.
+        params = getattr(request.prompt.request, "kv_transfer_params", None)
+        if not self._options.is_consumer or asks_for_handoff(params):
+            request.outgoing, request.prompt.offers_all = self._join(request.id), True
         if request.announcement:
             self._readers.setdefault(request.announcement.promise, set()).add(request)
 
     # The prefill engine.
 
-    def is_wanted_for(self, prompt: Prompt) -> bool:
-        """An engine that never loads is a prefill engine, whatever the request says."""
-        if not self._options.is_consumer:
-            return True
-        return asks_for_handoff(getattr(prompt.request, "kv_transfer_params", None))
-
-    def begin(self, prompt: Prompt) -> None:
+    def begin(self, request: TrackedRequest) -> None:
         """vLLM has admitted the request."""
-        if self.is_wanted_for(prompt):
-            prompt.offers_all = True
+        if request.outgoing:
+            prompt = request.prompt
             reusable = prompt.rules.reusable(prompt.request.num_prompt_tokens)
-            self._keep(prompt, min(reusable, prompt.last_savable_point()))
+            self._keep(request.outgoing, prompt, min(reusable, prompt.last_savable_point()))
 
-    def announce(self, prompt: Prompt) -> Announcement | None:
+    def announce(self, request: TrackedRequest) -> Announcement | None:
         """The hit that the request's saves are making possible."""
-        rules = prompt.rules
+        prompt, rules, handoff = request.prompt, request.prompt.rules, request.outgoing
         tokens = min(
             rules.reusable(prompt.request.num_prompt_tokens),
             rules.floor(prompt.offered.saved_tokens),
@@ -84,16 +79,15 @@ class Handoffs:
         if rules.states:
             tokens = min(tokens, prompt.offered.prompt_state_tokens)
         announcement = announcement_of(prompt, self._managers.geometry, tokens)
-        if announcement is None or not self.is_wanted_for(prompt):
+        if announcement is None or handoff is None:
             return announcement
-        handoff = self._join(prompt.request.request_id)
         handoff.is_announced = True
-        promise = self._keep(prompt, tokens)
+        promise = self._keep(handoff, prompt, tokens)
         return announcement._replace(promise=promise, requests=len(handoff.members))
 
-    def finish(self, request_id: str) -> None:
+    def finish(self, request: TrackedRequest) -> None:
         """The request starts no more saves, so what is missing after them will not come."""
-        handoff = self._by_request.pop(request_id, None)
+        handoff = request.outgoing
         if handoff is None:
             return
         if handoff.is_announced:
@@ -101,21 +95,19 @@ class Handoffs:
         else:
             self._leave(handoff)
 
-    def _join(self, request_id: str) -> _Outgoing:
-        if request_id in self._by_request:
-            return self._by_request[request_id]
+    def _join(self, request_id: str) -> Outgoing:
         sibling = sibling_of(request_id)
         handoff = self._by_call.pop(sibling.call, None)
         if handoff is None or sibling in handoff.members:  # A new call can have an old id.
-            handoff = _Outgoing()
+            handoff = Outgoing()
         handoff.members.add(sibling)
         handoff.savers += 1
-        self._by_request[request_id] = self._by_call[sibling.call] = handoff
+        self._by_call[sibling.call] = handoff
         if len(self._by_call) > _MAX_CALLS:
             self._by_call.popitem(last=False)
         return handoff
 
-    def _leave(self, handoff: _Outgoing) -> None:
+    def _leave(self, handoff: Outgoing) -> None:
         handoff.savers -= 1
         if handoff.savers > 0 or not handoff.has_begun:
             return
@@ -124,12 +116,11 @@ class Handoffs:
         else:
             self._send(HandoffStep.END, handoff.name)
 
-    def _keep(self, prompt: Prompt, tokens: int) -> str:
+    def _keep(self, handoff: Outgoing, prompt: Prompt, tokens: int) -> str:
         """Begins or renews the handoff of such a hit. Returns its name for an announcement."""
         source = self._managers.local.cache.handoff_source()
         if source is None or tokens == 0:
             return ""
-        handoff = self._join(prompt.request.request_id)
         handoff.has_begun = True
         name = handoff.name
         keys = prompt.keys_to_resume({tokens}, {tokens})

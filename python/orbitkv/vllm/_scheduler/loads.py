@@ -18,7 +18,6 @@ from .._common.overlap import Start
 from .._internals.release import skips_reading
 from .._internals.scheduling import allow_another_load, count_hit_again, keep_state_at
 from .._start.config import Options
-from .batching import Batching
 from .costs import CostModel
 from .handoffs import Handoffs
 from .lookahead import Lookahead
@@ -42,7 +41,7 @@ class Loads:
     def __init__(
         self,
         options: Options,
-        batching: Batching,
+        queue: Queue,
         managers: Managers,
         handoffs: Handoffs,
         routers: Routers,
@@ -55,21 +54,20 @@ class Loads:
         self._options, self._managers, self._record = options, managers, record
         self._handoffs, self._routers, self._skip = handoffs, routers, skip
         self._costs, self._outcomes, self._step_loads = costs, outcomes, step_loads
-        self.queue = queue = Queue(batching, options.query_timeout_s)
-        self._lookahead = Lookahead(queue, managers, batching, self._wanted_tokens)
-        self._batching = batching
+        self._queue, self._batching = queue, queue.batching
+        self._lookahead = Lookahead(queue, managers, self._wanted_tokens)
         self._transfers: dict[str, Transfer] = {}  # for the next plan, by request id
         self._log = RateLimitedLog()
 
     def add(self, request: TrackedRequest, stand_back: bool) -> None:
-        self.queue.add(request)
+        self._queue.add(request)
         self._handoffs.add(request)
         # The blocks of a handoff are pinned at their source, and may not all be saved yet.
         if stand_back or not self._options.is_consumer or request.announcement is not None:
             return
         request.awaits_prefetch = True
         # If the answer is there when vLLM first asks, that saves the request a step.
-        if self.queue.may_search_on_arrival():
+        if self._queue.may_search_on_arrival():
             request.own_hit = self._batching.own_hit_of(request.prompt.request)
             self._leave_queue(request)
 
@@ -86,8 +84,8 @@ class Loads:
             # If vLLM must ask again, it returns the request to its ordinary queue. That would
             # otherwise stay ahead of those that hold blocks, and could wait forever for their room.
             self._discard_load(request, repeats=_may_repeat_load(request))
-            self.queue.claim_adapter_slot(request)
-            self.queue.pass_over(request)
+            self._queue.claim_adapter_slot(request)
+            self._queue.pass_over(request)
             return None
         if request.state is State.LOADING:
             self._requeue_waiters(request)
@@ -96,7 +94,7 @@ class Loads:
             self._requeue_if_stale(request)
 
         if self._step_loads.holds_back(request.prompt.request, own_hit):
-            self.queue.pass_over(request)
+            self._queue.pass_over(request)
             return None
         if not may_load:
             self._handoffs.release(request)
@@ -104,7 +102,7 @@ class Loads:
             if request.state is not State.LOAD_DISCARDED:
                 self._enter(request, State.ANSWERED)
             return 0
-        if not self.queue.claim_adapter_slot(request) or not self._find_hit(request):
+        if not self._queue.claim_adapter_slot(request) or not self._find_hit(request):
             return None
         return self._offer_hit(request)
 
@@ -120,11 +118,11 @@ class Loads:
         """Whether it is known."""
         if request.state is State.QUEUED:
             self._leave_queue(request)
-        request.asked_step = self.queue.step
+        request.asked_step = self._queue.step
         if request.state is State.SEARCHING:
             self._poll(request)
         if request.state is State.SEARCHING:
-            self.queue.pass_over(request)
+            self._queue.pass_over(request)
         elif _ends_inside_own_hit(request) and not request.has_skipped_gap:
             request.has_skipped_gap, request.shrinks = True, 0
             self._enter(request, State.QUEUED)
@@ -140,7 +138,7 @@ class Loads:
         if request.start is Start.RECOMPUTED:
             is_branch = hit.seen_tokens > hit.tokens
             hit = Hit(own_hit, own_hit, hit.seen_tokens if is_branch else own_hit)
-        if not self.queue.is_its_turn(request, range(own_hit, hit.tokens)):
+        if not self._queue.is_its_turn(request, range(own_hit, hit.tokens)):
             return None
         if request.prompt.rules.sparse:
             _keep_branch_point(request.prompt, hit)
@@ -168,7 +166,7 @@ class Loads:
         is_repeated = load.start < whole <= prompt.request.shared_prefix_boundary
         if is_repeated and load.stop != rules.last_point(prompt.request.num_prompt_tokens):
             return True
-        return self._batching.caches_prefixes and is_second(prompt, load, self.queue.of(*LOADERS))
+        return self._batching.caches_prefixes and is_second(prompt, load, self._queue.of(*LOADERS))
 
     def _leave_queue(self, request: TrackedRequest) -> None:
         """Starts a search, or finds that none is needed. Otherwise the request stays QUEUED."""
@@ -179,7 +177,7 @@ class Loads:
         tokens = self._wanted_tokens(request, request.own_hit)
         if not tokens:
             self._enter(request, State.ANSWERED)
-        elif self.queue.may_search():
+        elif self._queue.may_search():
             self._start_search(request, tokens)
 
     def _wanted_tokens(self, request: TrackedRequest, start: int) -> range:
@@ -222,7 +220,7 @@ class Loads:
             judge=judge,
             is_first=not request.has_searched,
         )
-        request.has_searched, request.asked_step = True, self.queue.step
+        request.has_searched, request.asked_step = True, self._queue.step
         if request.own_hit and self._options.is_producer:
             request.search.ask_about_own_hit(request.own_hit)
         self._enter(request, State.SEARCHING)
@@ -234,8 +232,8 @@ class Loads:
             self._enter(request, State.QUEUED)
             self._leave_queue(request)
         # Windows and states take a second question, and only a known answer can be rechecked.
-        for request in self.queue.of(State.SEARCHING):
-            if not self.queue.is_unasked(request):
+        for request in self._queue.of(State.SEARCHING):
+            if not self._queue.is_unasked(request):
                 self._poll(request)
 
     def _poll(self, request: TrackedRequest) -> None:
@@ -282,7 +280,7 @@ class Loads:
             if request.outcome.is_in_second_load:  # Its other tokens have been counted.
                 wanted = usable
             self._managers.local.cache.count_prompt(wanted, usable)
-        request.load, request.load_step = tokens, self.queue.step
+        request.load, request.load_step = tokens, self._queue.step
         self._outcomes.admit(request)
         self._costs.admit(request)
         if not tokens:
@@ -312,9 +310,9 @@ class Loads:
 
     def end_step(self) -> dict[str, Transfer]:
         """vLLM has asked its last question of this step. Returns the new loads."""
-        for request in self.queue.fallen_back():
+        for request in self._queue.fallen_back():
             self._enter(request, State.QUEUED)
-        self.queue.end_step()
+        self._queue.end_step()
         self._poll_all()
         self._lookahead.step()
         transfers, self._transfers = self._transfers, {}
@@ -370,7 +368,7 @@ class Loads:
 
     def _requeue_waiters(self, loader: TrackedRequest) -> None:
         """Its load has failed. Their hits have the same source, and would fail one by one."""
-        for waiter in self.queue.of(State.ANSWERED):
+        for waiter in self._queue.of(State.ANSWERED):
             if waiter.awaited_loader is loader:
                 self._enter(waiter, State.QUEUED)
 
@@ -398,7 +396,7 @@ class Loads:
 
     def _enter(self, request: TrackedRequest, state: State) -> None:
         before = request.state
-        self.queue.move(request, state)
+        self._queue.move(request, state)
         if state not in (State.SEARCHING, State.ANSWERED, State.LOADING, State.OVERLAPPING):
             request.end_search()
             request.load_number = None

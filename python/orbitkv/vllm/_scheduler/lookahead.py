@@ -20,7 +20,6 @@ from collections.abc import Callable
 from ..._client.cache import Source
 from ..._client.chains import Chain
 from ..._client.errors import Error, RateLimitedLog
-from .batching import Batching
 from .managers import Managers, Probe
 from .queue import Queue
 from .request import State, TrackedRequest
@@ -42,17 +41,12 @@ class Lookahead:
     """`wanted` gives the tokens that a request would load after an own hit of so many."""
 
     def __init__(
-        self,
-        queue: Queue,
-        managers: Managers,
-        batching: Batching,
-        wanted: Callable[[TrackedRequest, int], range],
+        self, queue: Queue, managers: Managers, wanted: Callable[[TrackedRequest, int], range]
     ) -> None:
-        self._queue, self._managers, self._batching = queue, managers, batching
-        self._wanted = wanted
+        self._queue, self._managers, self._wanted = queue, managers, wanted
         self._max_ahead = _REQUESTS_AHEAD
-        if _REQUESTS_AHEAD < batching.places < math.inf:
-            self._max_ahead = int(batching.places)
+        if _REQUESTS_AHEAD < queue.batching.places < math.inf:
+            self._max_ahead = int(queue.batching.places)
         self._ahead: list[TrackedRequest] = []  # with an open or an ended prefetch
         self._recheck = Probe(managers)
         self._rechecked: list[_Block] = []  # in the order of that question
@@ -109,7 +103,7 @@ class Lookahead:
     def _tokens_within(self, request: TrackedRequest, limit: int) -> range:
         """Of a prompt that exceeds the whole limit, only the beginning is read ahead."""
         prompt, rules = request.prompt, request.prompt.rules
-        tokens = self._wanted(request, rules.floor(self._batching.own_hit_of(prompt.request)))
+        tokens = self._wanted(request, rules.floor(self._queue.batching.own_hit_of(prompt.request)))
         lengths = range(rules.step, len(tokens) + 1, rules.step)
         steps = bisect.bisect(
             lengths, limit, key=lambda n: self._managers.bytes_of(rules, tokens[:n])

@@ -99,10 +99,6 @@ class Managers:
     def send_hint(self, hint: Hint, keys: dict[int, Chain]) -> None:
         self.send(Question(keys, lease=True, hint=hint))
 
-    def drop(self) -> None:
-        """Only the namespaces of this host."""
-        self.local.drop()
-
     def last_drop(self) -> int:
         """It rises with each drop of the engine's namespaces. Other hosts report with a step."""
         self.local.drops.follow()

@@ -66,7 +66,8 @@ class _Walk:
 class Queue:
     def __init__(self, batching: Batching, timeout_s: float) -> None:
         self.step = 0
-        self._batching, self._timeout_s = batching, timeout_s
+        self.requests: dict[str, TrackedRequest] = {}  # by id, in the order of arrival
+        self.batching, self._timeout_s = batching, timeout_s
         self._by_state: dict[State, list[TrackedRequest]] = {state: [] for state in State}
         self._walk = _Walk()
         self._has_backlog = False  # whether the last step left any request without blocks
@@ -82,6 +83,7 @@ class Queue:
         return sum(len(self._by_state[state]) for state in states)
 
     def add(self, request: TrackedRequest) -> None:
+        self.requests[request.id] = request
         bisect.insort(self[request.state], request, key=_rank)
 
     def move(self, request: TrackedRequest, state: State) -> None:
@@ -89,7 +91,9 @@ class Queue:
         removed = requests.pop(bisect.bisect_left(requests, request.rank, key=_rank))
         assert removed is request
         request.state = state
-        if state is not State.ENDED:
+        if state is State.ENDED:
+            del self.requests[request.id]
+        else:
             self.add(request)
 
     def end_step(self) -> None:
@@ -105,7 +109,7 @@ class Queue:
 
     def claim_adapter_slot(self, request: TrackedRequest) -> bool:
         """Whether other requests leave a slot for its adapter. It keeps that for this step."""
-        adapter, slots = request.prompt.model.adapter, self._batching.adapter_slots
+        adapter, slots = request.prompt.model.adapter, self.batching.adapter_slots
         if slots is None or not adapter or adapter in self._walk.adapters:
             return True
         running = {each.prompt.model.adapter for each in self[State.RUNNING]} - {0}
@@ -125,7 +129,7 @@ class Queue:
 
     def may_search_on_arrival(self) -> bool:
         """Only a few requests may, about which vLLM will probably ask in its next step."""
-        batching, waiting = self._batching, self.count(*_WITHOUT_BLOCKS)
+        batching, waiting = self.batching, self.count(*_WITHOUT_BLOCKS)
         if math.isinf(batching.places) or self._has_backlog or waiting > _EARLY_SEARCHES:
             return False
         if self.count(*IN_BATCH, State.LOADING) + waiting > batching.places or batching.is_paused():
@@ -136,8 +140,8 @@ class Queue:
         """A request further back would lease its blocks long before it can use them."""
         if (
             self._open_places() + _SPARE_SEARCHES > 0
-            and _leave_room(self._walk.slow, _MIN_SLOW, self._batching.total_blocks)
-            and _leave_room(self._walk.next, _MIN_NEXT, self._batching.free_blocks())
+            and _leave_room(self._walk.slow, _MIN_SLOW, self.batching.total_blocks)
+            and _leave_room(self._walk.next, _MIN_NEXT, self.batching.free_blocks())
             and self._count_leases() < _MAX_LEASES
         ):
             return True
@@ -159,7 +163,7 @@ class Queue:
         if not any(map(self.is_unasked, searchers)):
             return []
         searchers.sort(key=_rank)
-        free = self._batching.free_blocks()
+        free = self.batching.free_blocks()
         for place, request in enumerate(searchers):
             if place == _MAX_UNASKED or (place >= _MIN_NEXT and free <= 0):
                 return list(filter(self.is_unasked, searchers[place:]))
@@ -184,7 +188,7 @@ class Queue:
 
     def is_its_turn(self, request: TrackedRequest, load: range) -> bool:
         """For a request whose hit is known. `load` begins at vLLM's own hit, and may be empty."""
-        may_share = load and self._batching.caches_prefixes
+        may_share = load and self.batching.caches_prefixes
         if may_share and should_wait(request, load, self.of(*LOADERS), self._timeout_s):
             self.pass_over(request)
             return False
@@ -203,7 +207,7 @@ class Queue:
 
     def _gives_way(self, miss: TrackedRequest, cached: int, loads: list[TrackedRequest]) -> bool:
         """A long miss takes all tokens of each step, so an earlier hit would wait for its end."""
-        if miss.prompt.request.num_tokens - cached <= self._batching.step_tokens:
+        if miss.prompt.request.num_tokens - cached <= self.batching.step_tokens:
             return False
         if not self._walk.expects_hit and not any(load.is_hit_in_pool for load in loads):
             return False
@@ -231,12 +235,12 @@ class Queue:
             return False
         # A step may run out of tokens long before it runs out of places.
         tokens = sum(each.prompt.request.num_tokens - each.load.stop for each in loads)
-        return len(loads) < _SPARE_LOADS or tokens < 2 * self._batching.step_tokens
+        return len(loads) < _SPARE_LOADS or tokens < 2 * self.batching.step_tokens
 
     def _open_places(self) -> float:
         """Negative if more are reserved than are free."""
         # vLLM asks only if it has one. We count requests that another connector loads as running.
-        free = max(self._batching.places - self.count(*IN_BATCH), 1)
+        free = max(self.batching.places - self.count(*IN_BATCH), 1)
         return free - len(self._walk.next)
 
     def _is_slow(self, load: TrackedRequest) -> bool:

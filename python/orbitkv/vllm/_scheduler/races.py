@@ -16,7 +16,7 @@ import collections
 import enum
 import math
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 
 from ..._adapter.break_even import Cut, transfer_s
 from ..._adapter.hints import Hint
@@ -30,6 +30,7 @@ from .._internals.scheduling import has_streaming_input
 from .costs import CostModel
 from .managers import Managers
 from .outcomes import Outcomes
+from .queue import Queue
 from .request import IN_BATCH, LOADERS, State, TrackedRequest
 from .search import Hit
 
@@ -121,13 +122,12 @@ class Races:
         managers: Managers,
         costs: CostModel,
         outcomes: Outcomes,
-        requests: Mapping[str, TrackedRequest],
+        queue: Queue,
         requeued: Callable[[TrackedRequest], None],
-        is_paused: Callable[[], bool],
     ) -> None:
         self._control, self._managers, self._costs = control, managers, costs
-        self._outcomes, self._requests, self._requeued = outcomes, requests, requeued
-        self._prefill_s, self._is_paused = costs.prefills.seconds, is_paused
+        self._outcomes, self._queue, self._requeued = outcomes, queue, requeued
+        self._prefill_s = costs.prefills.seconds
         self._races: dict[str, Race] = {}  # by request id, in the order of their reads
         control.around_each_step(self._before_step, self._follow)
 
@@ -141,7 +141,7 @@ class Races:
             far = Hit(near[-1], hit.tokens, hit.tokens, sources)
             race = Race(request, far, transfer_s(reads) / (far.tokens - far.start))
             wait_s = max(max(read.ready_s for read in reads) - time.monotonic(), 0)
-            if self._start(race, wait_s, self._costs.other_work(request)[0]):
+            if self._start(race, wait_s, self._costs.backlog_tokens(request)):
                 return race.tokens
         return self._costs.skip(request, hit, cuts)
 
@@ -225,7 +225,7 @@ class Races:
             if race.phase not in (Phase.COMPUTING, Phase.CLOSING):
                 continue
             # A paused engine would not admit the request again, although it should finish.
-            if request.status.name == "PREEMPTED" or self._is_paused():
+            if request.status.name == "PREEMPTED" or self._queue.batching.is_paused():
                 self._end(race)
             elif race.request.state is not State.RUNNING:
                 continue
@@ -280,7 +280,7 @@ class Races:
 
     def _gives_way(self, request_id: str, tokens: range) -> bool:
         """A long step of a later request would delay an earlier one that is about to join."""
-        request, now_s = self._requests.get(request_id), time.monotonic()
+        request, now_s = self._queue.requests.get(request_id), time.monotonic()
         if request is None or self._prefill_s(tokens) < 2 * self._costs.decode_s:
             return False
         return any(

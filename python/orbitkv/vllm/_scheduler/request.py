@@ -5,6 +5,7 @@ from __future__ import annotations
 import enum
 import time
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from ..._adapter.request_line import RequestLine
 from ..._client.cache import Source
@@ -12,6 +13,9 @@ from .._common.overlap import Start
 from .announcement import Announcement
 from .prompt import Prompt
 from .search import Handoff, Hit, Search
+
+if TYPE_CHECKING:
+    from .handoffs import Outgoing
 
 
 class State(enum.Enum):
@@ -62,6 +66,7 @@ class TrackedRequest:
     announcement: Announcement | None  # of a prefill engine, until the handoff has ended
     outcome: Outcome
     state: State = State.QUEUED
+    outgoing: Outgoing | None = None  # the handoff to a decode engine
     pins_blocks: bool = False  # for a handoff or a retention, which name only whole ones
     own_hit: int = 0  # the tokens that vLLM had in its own cache when it last asked
     search: Search | None = None  # It holds the leases, until the load has ended.

@@ -36,6 +36,7 @@ from .lost_prefixes import LostPrefixes
 from .managers import Managers
 from .outcomes import Outcomes
 from .prompt import Model, Prompt
+from .queue import Queue
 from .races import Races
 from .request import IN_BATCH, LOADERS, Outcome, State, TrackedRequest
 from .resume import junction, passed_partial_block, resume_point, retention
@@ -76,10 +77,10 @@ class Scheduler:
     ) -> None:
         size = vllm_config.cache_config.block_size
         self._rules = rules = rules or Rules({0: Group(size)}, size, size)
-        self._batching = batching = batching or Batching()
+        self._queue = queue = Queue(batching or Batching(), options.query_timeout_s)
         self._options, self._block_manager = options, blocks
         self._writes = options.is_producer and may_save
-        self._requests: dict[str, TrackedRequest] = {}
+        self._requests = queue.requests
         self._arrivals = itertools.count()
         self._passes = 0  # the plans so far that had a forward pass
         self._log = RateLimitedLog()
@@ -98,15 +99,14 @@ class Scheduler:
         block_tokens = rules.groups[geometry.group].block_tokens
         self.routers = Routers(managers, self.saves, block_tokens, self._generation)
         self._step_loads = StepLoads(rules.step, blocks, self.saves, len(ranks))
-        self._costs = costs = CostModel(options, rules, batching, managers, self._requests)
+        self._costs = costs = CostModel(options, rules, managers, queue)
         self.outcomes = outcomes = Outcomes(options, managers, may_save, rules.step)
         self._races: Races | None = None
         if control:
-            callbacks = self._preempt_early, batching.is_paused
-            self._races = Races(control, managers, costs, outcomes, self._requests, *callbacks)
+            self._races = Races(control, managers, costs, outcomes, queue, self._preempt_early)
         skip = (self._races or costs).skip
         parts = self._handoffs, self.routers, costs, skip, outcomes, self._step_loads
-        self._loads = Loads(options, batching, managers, *parts, record)
+        self._loads = Loads(options, queue, managers, *parts, record)
         self._requeued: set[str] = set()  # whose preemption the next step will report
         self._last_drop = 0
         self._older_than_drop: set[str] = set()  # the requests that had blocks at a drop
@@ -131,13 +131,12 @@ class Scheduler:
         rules = self._rules.of_request(request)
         prompt = Prompt(request, rules, adapter, media, self._generation, model)
         deadline_s = time.monotonic() + self._options.query_timeout_s
-        priority = request.priority if self._batching.by_priority else 0
+        priority = request.priority if self._queue.batching.by_priority else 0
         rank = priority, next(self._arrivals)
         outcome = Outcome(request.request_id, request.num_prompt_tokens)
         tracked = TrackedRequest(
             request.request_id, prompt, rank, deadline_s, announcement, outcome
         )
-        self._requests[tracked.id] = tracked
         self._loads.add(tracked, stand_back)
         for hint in self._retains.arrive(tracked.id, getattr(request, "kv_hints", None)):
             if hint.action == "release":
@@ -145,7 +144,7 @@ class Scheduler:
             elif self._options.is_consumer and not skips_reading(request):  # a prefetch
                 stops = {min(self._rules.reusable(request.num_tokens), prompt.shareable())}
                 self._managers.send_hint(hint, prompt.keys_to_resume(stops, stops))
-        tracked.pins_blocks = tracked.id in self._retains or self._handoffs.is_wanted_for(prompt)
+        tracked.pins_blocks = tracked.id in self._retains or tracked.outgoing is not None
 
     def match(self, request: Request, own_hit: int, stand_back: bool = False) -> int | None:
         """The tokens that can be loaded after vLLM's own hit, or None if it must ask again.
@@ -166,7 +165,7 @@ class Scheduler:
 
     def wants_questions(self) -> bool:
         """Whether vLLM should call match() for more of its queue in this step."""
-        return self._loads.queue.wants_questions()
+        return self._queue.wants_questions()
 
     def allocated(self, request_id: str, blocks: KVCacheBlocks, external_tokens: int) -> None:
         request = self._requests.get(request_id)
@@ -186,7 +185,7 @@ class Scheduler:
             self._older_than_drop.add(request_id)
         if self._writes:
             self._planner.admit(prompt, tables, load)
-            self._handoffs.begin(prompt)
+            self._handoffs.begin(request)
         else:
             self._planner.admit_without_saves(prompt, load)
         self.routers.admit(prompt)
@@ -204,10 +203,10 @@ class Scheduler:
         request = self._requests.get(request_id)
         if request is None or self.saves.are_failing:
             return None
-        return self._handoffs.announce(request.prompt)
+        return self._handoffs.announce(request)
 
     def remove(self, request_id: str) -> None:
-        request = self._requests.pop(request_id, None)
+        request = self._requests.get(request_id)
         if request is None:
             return
         if self._writes and not self._step_loads.may_still_fail(request_id):
@@ -215,7 +214,7 @@ class Scheduler:
         if request_id in self._older_than_drop:  # vLLM has cached the blocks that it added since.
             self._older_than_drop.remove(request_id)
             self._block_manager.evict_blocks(self._blocks_of(request_id))
-        self._handoffs.finish(request_id)
+        self._handoffs.finish(request)
         for hint in self._retains.end(request_id):
             self._managers.send(retention(request, hint))
         self._loads.remove(request)
@@ -256,7 +255,7 @@ class Scheduler:
             if request_id in self._requests and not is_handled:
                 self._preempt(self._requests[request_id])
         self._requeued.clear()
-        plan.idle = not scheduled and self._loads.queue.count(*IN_BATCH) == 0
+        plan.idle = not scheduled and self._queue.count(*IN_BATCH) == 0
         if self._writes:
             self._plan_saves(plan, step)
         self.routers.step(scheduled)
@@ -357,7 +356,7 @@ class Scheduler:
             if on_hosts and self._managers.are_several:
                 failures = on_hosts(Plan(self._managers.geometries))
             else:
-                self._managers.drop()
+                self._managers.local.drop()
         except Error as error:
             failures = [str(error)]
         for failure in filter(None, failures):

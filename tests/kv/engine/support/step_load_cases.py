@@ -144,7 +144,7 @@ def ignored_answer(engine, aborts, is_asked=True):
     params = SamplingParams(temperature=0, max_tokens=1, skip_reading_prefix_cache=False, **scores)
     engine.results["scorer"] = {"start_s": 0}
     if not is_asked:
-        engine.side._loads.queue.may_search_on_arrival = lambda: False  # as in a long queue
+        engine.side._queue.may_search_on_arrival = lambda: False  # as in a long queue
         engine.side.match = lambda *args: None
     engine.engine.add_request("scorer", {"prompt_token_ids": second}, params)
     schedule = engine.scheduler.schedule
@@ -222,13 +222,13 @@ def stalled_manager(engine):
     for prompt in prompts:
         engine.add(prompt, 2)
     engine.answer_together()
-    engine.side._loads.queue._admit_load = lambda request: False  # One copy for each step.
+    engine.side._queue._admit_load = lambda request: False  # One copy for each step.
     engine.side._options.timeout_s = 0
     freeze(engine.manager)
     for _ in range(6):
         engine.step()
     late = len(late_loads())
-    del engine.side._loads.queue._admit_load
+    del engine.side._queue._admit_load
     os.kill(engine.manager.pid, signal.SIGCONT)
     return {"late": late, "cached": [result["cached"] for result in engine.finish()]}
 
