@@ -36,7 +36,7 @@ _MAX_SHRINKS = 2
 
 
 class Loads:
-    """`record` takes the time of each search and whether it failed. `skip` is as CostModel's."""
+    """`record` takes the time of each search and whether it failed. `skip` is as in CostModel."""
 
     def __init__(
         self,

@@ -7,7 +7,7 @@ asks for the rest, which is an ordinary hit. So estimates only size the steps of
 1. A request of which no step is under way is never held back by its own race.
 2. A race holds back later requests once, and until a deadline.
 
-No other part knows of races. This one looks at their requests before and after vLLM plans a step.
+Nothing notifies a race. This file looks at their requests before and after vLLM plans a step.
 """
 
 from __future__ import annotations

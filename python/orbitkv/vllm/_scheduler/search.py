@@ -159,9 +159,8 @@ class Search:
         ends = range(hit.tokens + size, stop, size)[-(_MAX_PARTIAL_KEYS // len(groups)) :]
         if not ends:
             return hit
-        found = yield from self._send(
-            dict.fromkeys(groups, self._prompt.partial_keys(ends)), lease=False
-        )
+        keys = dict.fromkeys(groups, self._prompt.partial_keys(ends))
+        found = yield from self._send(keys, lease=False)
         stored = [end for end, *each in zip(ends, *found, strict=True) if Source.MISS not in each]
         if not stored:
             return hit
