@@ -31,17 +31,12 @@ class SavePlanner:
 
     def admit(self, prompt: Prompt, tables: Sequence[Sequence[int]], load: range) -> None:
         """vLLM has the tokens before `load`, and we load those in it."""
-        self.start_over(prompt)
+        self._start_over(prompt)
         prompt.progress.own_hit_tokens = load.start
         prompt.progress.loaded_tokens = load.stop if load else 0
         self._origins.admit(prompt.model, tables, load)
 
-    def admit_without_saves(self, prompt: Prompt, load: range) -> None:
-        """The same in an engine that only loads."""
-        if load:
-            prompt.progress.loaded_tokens = load.stop
-
-    def start_over(self, prompt: Prompt) -> None:
+    def _start_over(self, prompt: Prompt) -> None:
         """The request is computed again, so its blocks are offered again."""
         progress = prompt.progress
         progress.examined_tokens = progress.examine_at_tokens = progress.loaded_part_tokens = 0
@@ -85,7 +80,7 @@ class SavePlanner:
     def preempt(self, prompt: Prompt) -> None:
         hashes = prompt.progress.examined_tokens // self._rules.hash_tokens
         evict_uncomputed(self._block_manager, prompt.request, hashes)
-        self.start_over(prompt)
+        self._start_over(prompt)
 
     def finish(self, prompt: Prompt, epoch: int) -> None:
         is_known = prompt.progress.basis is Basis.KNOWN and prompt.model.epoch == epoch

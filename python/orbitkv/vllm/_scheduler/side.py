@@ -183,11 +183,9 @@ class Scheduler:
         prompt.model = self._model(prompt.request)
         if self._older_than_drop and self._continues_an_older_request(request):
             self._older_than_drop.add(request_id)
+        self._planner.admit(prompt, tables, load)
         if self._writes:
-            self._planner.admit(prompt, tables, load)
             self._handoffs.begin(request)
-        else:
-            self._planner.admit_without_saves(prompt, load)
         self.routers.admit(prompt)
         self._loads.admit(request, tables, load)
 
