@@ -171,4 +171,4 @@ def close_all(nodes):
 def build_last_release():
     tool = os.path.join(ROOT, "tools/build-previous")
     subprocess.run([tool, "object"], check=True, timeout=3000)
-    return os.path.join(ROOT, ".deps/previous-object-0.8/build/src/apps/ocache")
+    return os.path.join(ROOT, ".deps/previous-object-0.9/build/src/apps/ocache")

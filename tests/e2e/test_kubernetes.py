@@ -19,7 +19,7 @@ from test_charts import CHANGED, DEPLOY, EVERYTHING, NAMED_ETCD, PLAIN, PRIVILEG
 
 pytestmark = pytest.mark.kubernetes
 
-RELEASED = "abdd5f60"
+RELEASED = "d9f7bfe3"
 CLASSES = "/apis/node.k8s.io/v1/runtimeclasses"
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
 OPERATOR = {
@@ -167,10 +167,6 @@ def test_it_installs_with_every_value(api, chart):
 @pytest.mark.parametrize("chart", PLAIN)
 def test_it_upgrades_the_last_release_with_its_values(api, released, chart):
     before = api.apply("install", chart, released / chart, values=EVERYTHING[chart])
-    if chart == "ocache":
-        env = before["containers"][0]["env"]
-        at = env.index({"name": "OCACHE_SEEDS_COMPLETE", "value": "true"})
-        env.insert(at + 1, {"name": "OCACHE_NODE_ID_UNIQUE", "value": "true"})
     for flag in ("--reuse-values", "--reset-then-reuse-values"):
         after = api.apply("upgrade", chart, DEPLOY / "helm" / chart, flag)
         assert "runtimeClassName" not in after

@@ -1,4 +1,4 @@
-"""An upgrade keeps every value: from 0.8.0 node by node, and from earlier by a full stop."""
+"""An upgrade keeps every value: from 0.9.0 node by node, and from earlier by a full stop."""
 
 import pytest
 from cluster import LONG_LEASE, all_joined, free_ports, start_together
@@ -27,7 +27,7 @@ def check_start(nodes, factor, has_table):
 def recorded():
     for commit in RECORDED:
         for name, factor in archives(commit).items():
-            in_ci = commit == "abdd5f60" and not name.endswith("killed")
+            in_ci = commit == "d9f7bfe3" and not name.endswith("killed")
             yield pytest.param(commit, name, factor, marks=[] if in_ci else [pytest.mark.long])
 
 

@@ -21,6 +21,7 @@ FORMATS = {
     "e8d8fe0": {"ssd", "shared", "portable"},
     "d0ba52f7": {"ssd", "shared", "portable"},
     "abdd5f60": {"ssd", "shared", "portable"},
+    "d9f7bfe3": {"ssd", "shared", "portable"},
 }
 SETUPS = {"standalone": "a", "cluster": "ab"}
 ENDINGS = ("clean", "killed")

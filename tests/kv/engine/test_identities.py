@@ -8,7 +8,7 @@ import pytest
 from engines import DEADLINE_S, SUPPORT, TOOL, model, private_network
 from kvharness import ROOT
 
-RELEASE = "abdd5f60"
+RELEASE = "d9f7bfe3"
 RELEASES = ["vllm", "vllm-0.35.0", "vllm-0.34.0", "vllm-0.33.0"]
 
 

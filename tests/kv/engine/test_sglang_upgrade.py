@@ -19,7 +19,7 @@ from sglang_servers import (
 
 pytestmark = pytest.mark.alone
 
-RELEASE = "abdd5f60"
+RELEASE = "d9f7bfe3"
 HIT = 5 * 64
 
 

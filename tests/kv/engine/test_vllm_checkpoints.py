@@ -1,4 +1,4 @@
-"""Real engines with other weights do not load each other's blocks, and those of 0.8.0 still hit."""
+"""Real engines with other weights do not load each other's blocks, and those of 0.9.0 still hit."""
 
 import shutil
 

@@ -57,7 +57,7 @@ def test_identities_and_keys_are_the_golden_ones(in_turn, tmp_path, kind):
         path.write_text(f"{{\n{lines}\n}}\n")
     found, golden = names(), json.loads(path.read_text())
     if found["environment"] != golden["environment"]:  # That changes the identity by design.
-        warnings.warn(f"{path} is for other versions; comparing with 0.8.0 instead", stacklevel=1)
+        warnings.warn(f"{path} is for other versions; comparing with 0.9.0 instead", stacklevel=1)
         golden = names(**released(tmp_path))
     assert found == golden
 

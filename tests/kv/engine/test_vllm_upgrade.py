@@ -19,7 +19,7 @@ def kv(tmp_path):
 @pytest.fixture(scope="module")
 def release():
     subprocess.run([ROOT / "tools/build-previous", "kv"], check=True, timeout=3600)
-    return ROOT / ".deps/previous-kv-0.8"
+    return ROOT / ".deps/previous-kv-0.9"
 
 
 @pytest.mark.parametrize("kind", ["dense", "mamba", "images"])

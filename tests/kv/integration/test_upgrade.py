@@ -39,12 +39,6 @@ with orbitkv.connect(sys.argv[1], timeout=30) as cache:
 @pytest.fixture(scope="session")
 def last_release():
     subprocess.run([ROOT / "tools/build-previous", "kv"], check=True, timeout=3600)
-    return ROOT / ".deps/previous-kv-0.8"
-
-
-@pytest.fixture(scope="session")
-def release_0_9():
-    subprocess.run([ROOT / "tools/build-previous", "kv", "0.9"], check=True, timeout=3600)
     return ROOT / ".deps/previous-kv-0.9"
 
 
@@ -122,8 +116,8 @@ def test_a_rolling_upgrade_keeps_the_ssds_and_the_sharing(kv, last_release, plac
 
 @pytest.mark.long
 @pytest.mark.timeout(3900)  # It may have to build that release.
-def test_a_rolling_upgrade_from_0_9_keeps_the_sharing_and_the_drops(kv, release_0_9):
-    etcd, node, older = kv.etcd(new=True), Node(kv, "ocache").start(), older_binary(release_0_9)
+def test_a_rolling_upgrade_keeps_the_sharing_and_the_drops(kv, last_release):
+    etcd, node, older = kv.etcd(new=True), Node(kv, "ocache").start(), older_binary(last_release)
     flags = [*PATIENT[:2], "--catalog-placement=auto", "--max-age=7d", *shared(node)]
     managers = [
         kv.member(etcd, name, "ab", *flags, *ssd(kv.directory / name), start=False)
@@ -245,7 +239,7 @@ def test_managers_of_both_releases_share_blocks_and_drops(kv, last_release):
     drop_names("mixed", 40)
     check_both_ways("more names than a head has")
 
-    # An older manager that was away returns to a record that has been split meanwhile.
+    # A manager that was away returns with the last release, to a record of several keys.
     assert blocks(b, "kept").save(keys, data) == blocks(b, "missed").save(keys, data) == 4
     empty_pool(b)
     start_as(b, manager_binary())
@@ -258,9 +252,5 @@ def test_managers_of_both_releases_share_blocks_and_drops(kv, last_release):
     assert restored(blocks(b, "kept"), keys) == data
     check_both_ways("after a rollback")
 
-    # Its table is shorter, and what does not fit is dropped with everything else.
-    drop_names("long", 1000)
-    assert "all namespaces are dropped" in a.log()
-    check_both_ways("after the overflow")
     start_as(b, manager_binary())
     check_both_ways("upgraded")

@@ -6,7 +6,7 @@ import kinds
 from engines import FORKING, Driven, private_network
 from kvharness import ROOT
 
-RELEASE = "abdd5f60"
+RELEASE = "d9f7bfe3"
 
 
 class Forked:
