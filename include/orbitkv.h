@@ -141,8 +141,7 @@ void orbitkv_namespace_close(struct orbitkv_namespace *ns);
 int orbitkv_namespace_drop(struct orbitkv_namespace *ns, struct orbitkv_error *err);
 /* A number that rises with each drop of this namespace, and is the same on all managers that know
  * of that drop. 0: this manager knows of none. It waits for the manager, so ask only when the
- * `drop_mark` of orbitkv_get_capacity has changed. ORBITKV_UNIMPLEMENTED, at once: it is of 0.8.0.
- */
+ * `drop_mark` of orbitkv_get_capacity has changed. */
 int orbitkv_namespace_last_drop(struct orbitkv_namespace *ns, uint64_t *ret,
                                 struct orbitkv_error *err);
 

@@ -65,8 +65,6 @@ kind: StatefulSet
 metadata:
   name: ocache
   labels: {app.kubernetes.io/name: ocache}
-  # The version of the protocol between nodes. The Helm chart of 0.8.0 reads it.
-  annotations: {ocache/replication-protocol: "2"}
 spec:
   serviceName: ocache-nodes
   replicas: 3

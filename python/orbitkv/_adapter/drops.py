@@ -6,7 +6,7 @@ from collections.abc import Collection
 from typing import NamedTuple, Protocol
 
 from .._client.cache import Cache
-from .._client.errors import UNIMPLEMENTED, Error, RateLimitedLog
+from .._client.errors import Error, RateLimitedLog
 
 _NO_DROPS = 1  # Also the mark of a manager that has forgotten its drops in a restart.
 
@@ -27,7 +27,6 @@ class DropWatch:
     def __init__(self, cache: Cache, namespaces: Collection[Droppable]) -> None:
         self._cache, self._namespaces, self._log = cache, namespaces, RateLimitedLog()
         self.known = Drops()
-        self._answered_mark: int | None = None
         self._before_watch = 0  # The engine has loaded nothing that is older than this drop.
 
     def follow(self) -> bool:
@@ -37,19 +36,17 @@ class DropWatch:
             return False
         if mark == _NO_DROPS:
             self.known = Drops(self.known.last, mark)
-        elif mark != self._answered_mark or mark != self.known.mark:
+        elif mark != self.known.mark:
             try:
                 self._ask(mark)
             except Error as error:
-                if error.code != UNIMPLEMENTED:
-                    self._log.warn("cannot tell which namespaces were dropped: %s", error)
-                    return False
-                self.known = Drops(self.known.last, mark)
+                self._log.warn("cannot tell which namespaces were dropped: %s", error)
+                return False
         return True
 
     def _ask(self, mark: int) -> None:
         found = max((namespace.last_drop() for namespace in self._namespaces), default=0)
-        if self.known.mark in (None, mark):  # The manager has just come, or has been upgraded.
+        if self.known.mark is None:  # The manager has just come.
             self._before_watch = found
         last = found if found > self._before_watch else 0
-        self.known, self._answered_mark = Drops(max(self.known.last, last), mark), mark
+        self.known = Drops(max(self.known.last, last), mark)

@@ -15,11 +15,9 @@
 /* The engine's greeting names a range of versions, and the manager's answer the newest that both
  * speak. This build has one. Both ends ignore unknown feature bits, flags and fields. */
 #define OC_KV_CHANNEL_VERSION  1u
-#define OC_KV_CHANNEL_FEATURES (OC_KV_REQUIRED_FEATURES | OC_KV_HAS_STAMPS)
-/* The bits of release 0.8.0. Each end refuses a peer that lacks one of them. */
-#define OC_KV_REQUIRED_FEATURES UINT64_C(0x7f)
-/* The manager has OC_KV_STAMPED and LAST_DROP. */
-#define OC_KV_HAS_STAMPS UINT64_C(128)
+#define OC_KV_CHANNEL_FEATURES OC_KV_REQUIRED_FEATURES
+/* The bits of release 0.9.0. Each end refuses a peer that lacks one of them. */
+#define OC_KV_REQUIRED_FEATURES UINT64_C(0xff)
 
 #define OC_KV_CELLS         256u
 #define OC_KV_RING_BYTES    (1u << 20)

@@ -213,13 +213,7 @@ int orbitkv_namespace_last_drop(struct orbitkv_namespace *ns, uint64_t *ret,
                                 struct orbitkv_error *ret_err) {
     struct orbitkv_op op = {.kind = OC_KV_OP_LAST_DROP, .ns = ns};
     struct oc_error err;
-
-    oc_kv_client_lock(ns->client);
-    const struct oc_kv_link *l = ns->client->link;
-    bool is_older = l != NULL && l->welcomed && (l->features & OC_KV_HAS_STAMPS) == 0;
-    oc_kv_client_unlock(ns->client);
-    int r = is_older ? oc_error_set(&err, OC_E_UNIMPLEMENTED, "the manager is of 0.8.0")
-                     : oc_kv_op_run(&op, &err);
+    int r = oc_kv_op_run(&op, &err);
 
     *ret = r == 0 ? op.parts[0].answer.blocks : 0;
     return oc_kv_public_error(r, &err, ret_err);

@@ -130,10 +130,9 @@ int oc_kv_link_check(struct oc_kv_link *l, struct oc_error *err) {
                 welcome->version);
         } else if ((welcome->features & OC_KV_REQUIRED_FEATURES) != OC_KV_REQUIRED_FEATURES) {
             r = oc_error_set(err, OC_E_UNIMPLEMENTED,
-                             "the manager is too old; install 0.8.0 or later");
+                             "the manager is too old; install 0.9.0 or later");
         }
         l->welcomed = true;
-        l->features = welcome->features;
         l->capacity = (struct orbitkv_capacity){.pool_bytes = welcome->pool_bytes,
                                                 .other_tiers = welcome->other_tiers};
         memcpy(l->node_id, welcome->node_id, strnlen(welcome->node_id, sizeof l->node_id - 1));

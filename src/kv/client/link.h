@@ -36,7 +36,6 @@ struct oc_kv_link {
     uint64_t gpu_load_ns; /* when the manager last ended a copy to a GPU */
     bool welcomed;
     bool staging_unsent; /* the latest Staging message did not fit into the socket */
-    uint64_t features;   /* the manager's, once it has welcomed us */
     char node_id[ORBITKV_MAX_NODE_ID_BYTES + 1]; /* likewise */
     struct orbitkv_capacity capacity;            /* likewise */
     bool ended;                 /* the manager has closed the socket, so its copies have stopped */

@@ -275,9 +275,8 @@ static bool send_set(struct orbitkv_op *op) {
     return sent;
 }
 
-/* Before the welcome the features are unknown. An older manager then ignores the flag. */
 static bool is_stamped(const struct orbitkv_op *op) {
-    return op->drop_mark != 0 && !op->lacks_stamps;
+    return op->drop_mark != 0;
 }
 
 static bool send_keys(struct orbitkv_op *op) {
@@ -526,11 +525,6 @@ void oc_kv_op_begin(struct orbitkv_op *op) {
     }
     if (r == 0 && is_copy(op)) {
         op->drops = atomic_load(&op->link->channel->drops);
-        op->lacks_stamps = op->link->welcomed && (op->link->features & OC_KV_HAS_STAMPS) == 0;
-        /* A manager without stamps then takes it for older than every drop of the session. */
-        if (op->drop_mark != 0 && op->drop_mark != atomic_load(&op->link->channel->drop_mark)) {
-            op->drops = 0;
-        }
         r = plan_copy(op, &op->error);
     }
     plan_lease(op);

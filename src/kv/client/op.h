@@ -38,7 +38,6 @@ struct orbitkv_op {
     uint64_t lease;
     uint32_t began_us; /* see struct oc_kv_header */
     uint32_t drops;    /* the channel's, at the beginning */
-    bool lacks_stamps; /* the manager */
     struct oc_kv_keys unsent;
     bool has_gap;   /* a part was cut short, so later ones do not add to `blocks` */
     bool stopped;   /* no more parts will be sent */

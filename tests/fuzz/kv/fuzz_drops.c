@@ -29,7 +29,6 @@ static void settle(struct oc_span head, struct oc_span part) {
     OC_CHECK(record.is_split || !oc_kv_drop_record_is_behind(&record, &ours, 0));
     (void)oc_kv_epochs_merge(&ours, &record.parts);                  /* likewise */
     (void)oc_kv_epochs_raise(&ours, &(struct oc_kv_digest){{1}}, 7); /* it may be higher */
-    record.readers = OC_KV_READERS_CURRENT;
     if (oc_kv_drop_record_is_behind(&record, &ours, later_ns)) {
         struct oc_etcd_request request = {0};
         bool changed;

@@ -506,9 +506,10 @@ def test_another_user_is_refused_even_if_the_socket_is_open_to_it(manager):
         assert engine.recv(1024) == b""
 
 
-def hello(version, features=0x7F):
+def hello(version, features=b"\xff\x01"):
     """Control{hello: {version, features, instance: "raw"}}, and an unknown field."""
-    return b"\x0a\x09\x08" + bytes([version, 0x10, features]) + b"\x1a\x03raw" + b"\x78\x01"
+    fields = bytes([0x08, version, 0x10]) + features + b"\x1a\x03raw"
+    return bytes([0x0A, len(fields)]) + fields + b"\x78\x01"
 
 
 RING_AT, CHANNEL_BYTES = 4096 + 65536, 4 * MIB
@@ -520,7 +521,7 @@ RING_AT, CHANNEL_BYTES = 4096 + 65536, 4 * MIB
         (b"\xff" * 100, sealed_memfd, None, b"cannot be decoded"),
         (b"\x12\x00", sealed_memfd, None, b"not a greeting"),
         (hello(2), sealed_memfd, None, b"version 2"),
-        (hello(1, 0x3F), sealed_memfd, None, b"too old; install 0.8.0 or later"),
+        (hello(1, b"\x7f"), sealed_memfd, None, b"too old; install 0.9.0 or later"),
         (hello(1), memfd, None, b"sealed against shrinking"),
         (hello(1), lambda _: sealed_memfd(4096), None, b"of a memfd of 4096"),
         (hello(1), sealed_memfd, payload(4096), b"request is malformed"),

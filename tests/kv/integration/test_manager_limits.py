@@ -187,9 +187,9 @@ def raw_engine(kv, manager, uid=None, channel=None):
     kv.callback(os.close, doorbell)
     with acting_as(uid) if uid else contextlib.nullcontext():
         stream.connect(f"/proc/self/fd/{folder}/{manager.name}")
-    hello = field(1, field(1, 1) + field(2, 0x7F) + field(3, b"raw"))
+    hello = field(1, field(1, 1) + field(2, 0xFF) + field(3, b"raw"))
     socket.send_fds(stream, [hello], [channel or sealed_memory(kv, 4 * MIB), doorbell])
-    assert stream.recv(KIB).startswith(field(1, 1) + field(2, 0x7F))
+    assert stream.recv(KIB).startswith(field(1, 1) + field(2, 0xFF))
     return stream
 
 

@@ -183,7 +183,7 @@ def test_a_member_with_another_protocol_is_named(kv):
 
 @pytest.mark.parametrize(("oldest", "newest", "accepted"), [(1, 0, 1), (1, 5, 1), (2, 5, 0)])
 def test_an_engine_is_answered_in_the_newest_common_version(kv, manager, oldest, newest, accepted):
-    hello = bytes([1 << 3, oldest, 2 << 3, 0x7F, 3 << 3 | 2, 1, ord("e"), 8 << 3, newest])
+    hello = bytes([1 << 3, oldest, 2 << 3, 0xFF, 1, 3 << 3 | 2, 1, ord("e"), 8 << 3, newest])
     fds = [sealed_memfd(64 << 20), os.eventfd(0, os.EFD_NONBLOCK)]
     for fd in fds:
         kv.callback(os.close, fd)
@@ -192,7 +192,7 @@ def test_an_engine_is_answered_in_the_newest_common_version(kv, manager, oldest,
         engine.connect(manager.socket)
         socket.send_fds(engine, [bytes([1 << 3 | 2, len(hello)]) + hello], fds)
         welcome = engine.recv(KIB)
-    assert welcome.startswith(b"\x08\x01\x10\x7f") == accepted
+    assert welcome.startswith(b"\x08\x01\x10\xff\x01") == accepted
     assert (b"install matching releases" in welcome) != accepted
 
 
@@ -204,8 +204,8 @@ def test_an_engine_names_a_manager_that_is_too_old(kv):
         old.listen()
         connecting = pool.submit(orbitkv.connect, path, timeout=DEADLINE_S)
         with old.accept()[0] as engine:
-            engine.send(b"\x08\x01\x10\x3f")
-            with pytest.raises(orbitkv.Error, match=r"too old; install 0\.8\.0 or later"):
+            engine.send(b"\x08\x01\x10\x7f")
+            with pytest.raises(orbitkv.Error, match=r"too old; install 0\.9\.0 or later"):
                 connecting.result()
 
 

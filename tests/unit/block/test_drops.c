@@ -25,7 +25,6 @@ static int set_up(void **state) {
     (void)state;
     oc_kv_drop_keys_init(&keys, "c");
     oc_kv_drop_record_init(&record, 30);
-    record.readers = OC_KV_READERS_CURRENT;
     note(&(struct oc_etcd_kv){.key = oc_span_str(keys.key), .value = OC_SPAN_LIT("complete\n")});
     oc_kv_drop_record_observe(&record, &keys, true, 0);
     return 0;
@@ -101,27 +100,6 @@ static void a_drop_leaves_at_most_2_kib_and_parts_are_used_again(void **state) {
     assert_a_new_reader_knows_all();
 }
 
-static void older_managers_get_the_whole_record_while_it_fits(void **state) {
-    (void)state;
-    for (uint32_t i = 0; i < OC_KV_OLDER_NAMES_MAX; i++) {
-        drop(i);
-    }
-    write_once(0);
-    assert_true(record.is_split);
-    record.readers = OC_KV_READERS_OLDER;
-    assert_true(oc_kv_drop_record_is_limited(&record));
-    write_once(0);
-    assert_int_equal(record.head.count, OC_KV_OLDER_NAMES_MAX);
-
-    record.readers = OC_KV_READERS_CURRENT;
-    assert_false(oc_kv_drop_record_is_behind(&record, &ours, 0));
-    drop(OC_KV_OLDER_NAMES_MAX);
-    write_once(0);
-    record.readers = OC_KV_READERS_OLDER;
-    assert_false(oc_kv_drop_record_is_limited(&record));
-    assert_false(oc_kv_drop_record_is_behind(&record, &ours, 0));
-}
-
 static void a_full_table_refuses_names_and_is_partial_until_all_is_written(void **state) {
     struct oc_kv_digest name = name_of(0);
     uint32_t count = 0;
@@ -159,7 +137,6 @@ static void a_damaged_part_makes_the_record_partial_until_it_is_replaced(void **
 int main(void) {
     const struct CMUnitTest tests[] = {
         TEST(a_drop_leaves_at_most_2_kib_and_parts_are_used_again),
-        TEST(older_managers_get_the_whole_record_while_it_fits),
         TEST(a_full_table_refuses_names_and_is_partial_until_all_is_written),
         TEST(a_damaged_part_makes_the_record_partial_until_it_is_replaced),
     };

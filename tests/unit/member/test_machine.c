@@ -475,29 +475,22 @@ static void test_silence_counts_from_the_departure_on_every_manager(void **state
 }
 
 /* As in a rolling upgrade of pods that get new addresses. */
-static void test_a_successor_stands_in_only_for_a_goodbye_that_cannot_be_said(void **state) {
+static void test_a_successor_at_another_address_is_no_goodbye(void **state) {
     const struct oc_kv_member successor = {.node_id = "b", .endpoint = "10.0.0.3:1"};
+    const struct oc_kv_member old = {.node_id = "b", .endpoint = "10.0.0.2:1"};
+    struct oc_kv_departed seen = {0}, reported = {0};
     struct oc_kv_member_view view;
 
     (void)state;
     oc_kv_member_view_init(&view, 1);
     assert_int_equal(oc_kv_member_view_add(&view, &successor), 0);
-    for (size_t says_goodbye = 0; says_goodbye <= 1; says_goodbye++) {
-        const struct oc_kv_member old = {.node_id = "b",
-                                         .endpoint = "10.0.0.2:1",
-                                         .features = says_goodbye ? OC_KV_FEATURE_SPLIT_DROPS : 0};
-        struct oc_kv_departed seen = {0}, reported = {0};
-
-        oc_kv_departed_note_left(&seen, &old, 1);
-        oc_kv_departed_note_registered(&seen, &(struct oc_kv_member){.node_id = "c"});
-        assert_int_equal(seen.count, 1);
-        oc_kv_departed_note_registered(&seen, &successor);
-        assert_int_equal(seen.count, says_goodbye);
-        oc_kv_departed_note_report(&reported, &view, &old, 1);
-        assert_int_equal(reported.count, says_goodbye);
-        oc_kv_departed_done(&seen);
-        oc_kv_departed_done(&reported);
-    }
+    oc_kv_departed_note_left(&seen, &old, 1);
+    oc_kv_departed_note_registered(&seen, &successor);
+    assert_int_equal(seen.count, 1);
+    oc_kv_departed_note_report(&reported, &view, &old, 1);
+    assert_int_equal(reported.count, 1);
+    oc_kv_departed_done(&seen);
+    oc_kv_departed_done(&reported);
     oc_kv_member_view_clear(&view);
 }
 
@@ -585,7 +578,7 @@ int main(void) {
         TEST(test_backoff_settles_between_1500_ms_and_3_s),
         TEST(test_a_silent_manager_is_written_off_until_it_answers),
         TEST(test_silence_counts_from_the_departure_on_every_manager),
-        TEST(test_a_successor_stands_in_only_for_a_goodbye_that_cannot_be_said),
+        TEST(test_a_successor_at_another_address_is_no_goodbye),
         TEST(test_invalid_settings),
     };
     struct CMUnitTest scripted[OC_ARRAY_LEN(scripts)];

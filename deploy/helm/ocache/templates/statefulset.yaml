@@ -12,8 +12,6 @@ kind: StatefulSet
 metadata:
   name: {{ .Release.Name }}
   labels: {{ include "ocache.labels" . }}
-  # The chart of 0.8.0 refuses to replace a StatefulSet that lacks it, so a rollback needs it.
-  annotations: {ocache/replication-protocol: "2"}
 spec:
   serviceName: {{ .Release.Name }}-nodes
   replicas: {{ .Values.replicas }}

@@ -139,25 +139,14 @@ bool oc_kv_drop_record_has(const struct oc_kv_drop_record *r, const struct oc_kv
     return (name != NULL ? oc_kv_epochs_get(recorded(r), name) : r->head.floor) >= epoch;
 }
 
-bool oc_kv_drop_record_is_limited(const struct oc_kv_drop_record *r) {
-    return r->state != OC_KV_DROPS_UNSEEN && r->readers == OC_KV_READERS_OLDER &&
-           recorded(r)->count <= OC_KV_OLDER_NAMES_MAX;
-}
-
 /* ---- writing ---- */
 
 static bool is_complete(const struct oc_kv_drop_record *r, uint64_t now_ns) {
     return r->state == OC_KV_DROPS_COMPLETE || now_ns >= r->complete_ns;
 }
 
-static bool should_split(const struct oc_kv_drop_record *r, const struct oc_kv_epochs *ours) {
-    if (ours->count > OC_KV_OLDER_NAMES_MAX) {
-        return true;
-    }
-    if (ours->count <= HEAD_NAMES_MAX || r->readers == OC_KV_READERS_OLDER) {
-        return false;
-    }
-    return r->readers == OC_KV_READERS_CURRENT || r->is_split;
+static bool should_split(const struct oc_kv_epochs *ours) {
+    return ours->count > HEAD_NAMES_MAX;
 }
 
 bool oc_kv_drop_record_is_behind(const struct oc_kv_drop_record *r, const struct oc_kv_epochs *ours,
@@ -165,7 +154,7 @@ bool oc_kv_drop_record_is_behind(const struct oc_kv_drop_record *r, const struct
     if (r->state == OC_KV_DROPS_UNSEEN || r->state == OC_KV_DROPS_FOREIGN) {
         return false;
     }
-    if (r->head.floor < ours->floor || (r->is_split && !should_split(r, ours)) ||
+    if (r->head.floor < ours->floor || (r->is_split && !should_split(ours)) ||
         (r->state == OC_KV_DROPS_PARTIAL && is_complete(r, now_ns))) {
         return true;
     }
@@ -224,7 +213,7 @@ void oc_kv_drop_record_encode(const struct oc_kv_drop_record *r, const struct oc
                               const struct oc_kv_epochs *ours, uint64_t now_ns,
                               struct oc_kv_drop_write *ret) {
     OC_CLEANUP(oc_kv_epochs_done) struct oc_kv_epochs missing = {0};
-    bool splits = should_split(r, ours);
+    bool splits = should_split(ours);
     bool has_all = !splits || find_missing(r, ours, &missing);
 
     OC_CHECK(r->state == OC_KV_DROPS_PARTIAL || r->state == OC_KV_DROPS_COMPLETE);

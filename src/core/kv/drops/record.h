@@ -7,15 +7,12 @@
  * The head is the line "partial" or "complete", and then a state of core/kv/ssd/format.h, which may
  * be left out if there is no drop. etcd keeps every version of a value, so a longer record is
  * split: the head has only the floor, and each write puts the names that it adds into one part,
- * also a state. Managers of 0.8.0 take a split record for that of a newer release. */
+ * also a state. */
 #ifndef OC_CORE_KV_DROPS_RECORD_H
 #define OC_CORE_KV_DROPS_RECORD_H
 
 #include "core/kv/member/drop_keys.h"
 #include "core/kv/ssd/format.h"
-
-/* The size of the table of a manager without OC_KV_FEATURE_SPLIT_DROPS. */
-#define OC_KV_OLDER_NAMES_MAX 1024u
 
 enum oc_kv_drop_record_state {
     OC_KV_DROPS_UNSEEN, /* the manager does not follow etcd now */
@@ -24,16 +21,8 @@ enum oc_kv_drop_record_state {
     OC_KV_DROPS_FOREIGN, /* a newer release has written it */
 };
 
-/* Whether the other managers have OC_KV_FEATURE_SPLIT_DROPS. */
-enum oc_kv_drop_readers {
-    OC_KV_READERS_UNKNOWN, /* this manager has not seen the members yet */
-    OC_KV_READERS_CURRENT,
-    OC_KV_READERS_OLDER, /* some lack it */
-};
-
 struct oc_kv_drop_record {
     enum oc_kv_drop_record_state state;
-    enum oc_kv_drop_readers readers; /* the owner keeps it up to date */
     bool is_split;
     struct oc_kv_epochs head, parts; /* both have the head's floor */
     uint64_t parts_version;          /* of the keys that `parts` is from */
@@ -59,8 +48,5 @@ void oc_kv_drop_record_encode(const struct oc_kv_drop_record *r, const struct oc
 /* Whether etcd has this drop of a name, or with NULL of all. */
 bool oc_kv_drop_record_has(const struct oc_kv_drop_record *r, const struct oc_kv_digest *name,
                            uint64_t epoch);
-/* Whether older managers follow the record. They can honour more than OC_KV_OLDER_NAMES_MAX names
- * only as a drop of all. One that joins a record that is already longer must be upgraded. */
-bool oc_kv_drop_record_is_limited(const struct oc_kv_drop_record *r);
 
 #endif

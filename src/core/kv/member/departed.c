@@ -20,15 +20,12 @@ static bool is_pending(const struct oc_kv_member *member) {
     return (member->features & OC_KV_FEATURE_PENDING) != 0;
 }
 
-/* A manager of 0.8.0 says no goodbye, so its node's next registration stands in for one. A pending
- * manager may have the address of the member that it waits for, whose epoch is lower. */
+/* A pending manager may have the address of the member that it waits for, whose epoch is lower. */
 static bool is_replaced_by(const struct oc_kv_member *old, const struct oc_kv_member *member) {
     if (is_pending(old)) {
         return strcmp(old->endpoint, member->endpoint) == 0 && member->epoch >= old->epoch;
     }
-    return strcmp(old->endpoint, member->endpoint) == 0 ||
-           ((old->features & OC_KV_FEATURE_SPLIT_DROPS) == 0 &&
-            strcmp(old->node_id, member->node_id) == 0);
+    return strcmp(old->endpoint, member->endpoint) == 0;
 }
 
 static bool is_replaced(const struct oc_kv_member *old, const struct oc_kv_member_view *view) {

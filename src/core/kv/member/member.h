@@ -14,8 +14,8 @@
  * versions leave each other out. Unknown feature bits and fields are ignored. */
 #define OC_KV_PEER_VERSION  3u
 #define OC_KV_PEER_FEATURES UINT64_C(0)
-/* Only in a registration: it reads a split record of drops (core/kv/drops/record.h), and says
- * goodbye. */
+/* Only in a registration. Managers of 0.9.0 limit the list of drops to 1,024 names beside a member
+ * that lacks it. */
 #define OC_KV_FEATURE_SPLIT_DROPS UINT64_C(1)
 /* Only under pending/: it serves engines while another registration has its node id. */
 #define OC_KV_FEATURE_PENDING UINT64_C(2)

@@ -36,21 +36,10 @@ void oc_kv_dropper_wake_in(struct oc_kv_dropper *d, uint64_t timeout_ms) {
 
 /* ---- epochs ---- */
 
-static bool outgrows_older_members(const struct oc_kv_dropper *d) {
-    return oc_kv_drop_record_is_limited(&d->record) &&
-           oc_kv_store_epochs(store_of(d))->count > OC_KV_OLDER_NAMES_MAX;
-}
-
 static void epochs_changed(void *dropper) {
     struct oc_kv_dropper *d = dropper;
-    struct oc_kv_epochs *epochs = oc_kv_store_edit_epochs(store_of(d));
 
     (void)oc_kv_models_follow_drops(d); /* they are applied either way */
-    if (outgrows_older_members(d)) {
-        oc_log(OC_LOG_WARN, "managers of 0.8.0 cannot list more dropped namespaces, so all "
-                            "namespaces are dropped; upgrade those managers");
-        OC_CHECK(oc_kv_epochs_raise(epochs, NULL, oc_kv_epochs_get(epochs, NULL)));
-    }
     const uint32_t mark = oc_kv_epochs_mark(oc_kv_store_epochs(store_of(d)));
     oc_kv_marks_add(&d->marks, mark);
     oc_kv_store_apply_epochs(store_of(d));
@@ -319,19 +308,13 @@ static void on_timer(struct oc_timer *timer) {
     }
 }
 
-size_t oc_kv_dropper_limit(const struct oc_kv_dropper *d) {
-    return oc_kv_drop_record_is_limited(&d->record) ? OC_KV_OLDER_NAMES_MAX
-                                                    : OC_KV_DROPPED_NAMES_MAX;
-}
-
 static int admit(struct oc_kv_dropper *d, const struct oc_kv_digest *name, uint8_t tenant,
                  struct oc_error *err) {
     const struct oc_kv_epochs *epochs = oc_kv_store_epochs(store_of(d));
-    size_t limit = oc_kv_dropper_limit(d);
 
     if (tenant == 0 ? !oc_kv_epochs_have_room(epochs, name)
                     : !oc_kv_epochs_admit(epochs, name, tag_of(d, tenant),
-                                          d->engines->tenants.others, limit)) {
+                                          d->engines->tenants.others, OC_KV_DROPPED_NAMES_MAX)) {
         return oc_error_set(
             err, OC_E_EXHAUSTED,
             "too many namespaces have been dropped; the operator must run `orbitkv drop all`");
@@ -482,12 +465,8 @@ void oc_kv_dropper_members_changed(struct oc_kv_dropper *d) {
 
     bool is_current = oc_kv_members_drops(d->members, &keys);
     oc_kv_drop_record_observe(&d->record, keys, is_current, oc_mono_ns());
-    d->record.readers = oc_kv_drop_peers_readers(d);
     oc_kv_dropper_learn(d, &d->record.head);
     oc_kv_dropper_learn(d, &d->record.parts);
-    if (outgrows_older_members(d)) {
-        epochs_changed(d);
-    }
     if (d->has_left && has_caught_up(d)) {
         d->has_left = false;
     }

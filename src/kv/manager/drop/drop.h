@@ -54,8 +54,6 @@ void oc_kv_dropper_done(struct oc_kv_dropper *d); /* also if it is zeroed */
 const char *oc_kv_dropper_awaits(const struct oc_kv_dropper *d);
 /* The same as a reason not to be ready. A shared tier that is down counts only at first. */
 const char *oc_kv_dropper_problem(const struct oc_kv_dropper *d);
-/* How many names the list of drops has room for. */
-size_t oc_kv_dropper_limit(const struct oc_kv_dropper *d);
 /* Why this process will never serve the SSD's recovered blocks, or NULL. */
 const char *oc_kv_dropper_doubt(const struct oc_kv_dropper *d);
 

@@ -350,17 +350,6 @@ int oc_kv_drop_peers_check(struct oc_kv_dropper *d, const struct oc_kv_drop *dro
     return r;
 }
 
-enum oc_kv_drop_readers oc_kv_drop_peers_readers(const struct oc_kv_dropper *d) {
-    const struct oc_kv_member *member;
-
-    for (size_t at = 0; (member = next_member(d, &at)) != NULL;) {
-        if ((member->features & OC_KV_FEATURE_SPLIT_DROPS) == 0) {
-            return OC_KV_READERS_OLDER;
-        }
-    }
-    return oc_kv_members_count(d->members) > 0 ? OC_KV_READERS_CURRENT : OC_KV_READERS_UNKNOWN;
-}
-
 void oc_kv_drop_peers_prune(struct oc_kv_dropper *d) {
     oc_list_each_safe (it, tmp, &d->peers) {
         struct drop_peer *p = OC_CONTAINER(it, struct drop_peer, link);

@@ -47,7 +47,6 @@ void oc_kv_drop_peers_ask(struct oc_kv_dropper *d, uint64_t now_ns);
 /* 0, OC_AGAIN unless `is_late`, or an error that names who has not confirmed. */
 int oc_kv_drop_peers_check(struct oc_kv_dropper *d, const struct oc_kv_drop *drop, bool is_late,
                            struct oc_error *err);
-enum oc_kv_drop_readers oc_kv_drop_peers_readers(const struct oc_kv_dropper *d);
 /* Forgets those that are neither members nor departed. */
 void oc_kv_drop_peers_prune(struct oc_kv_dropper *d);
 void oc_kv_drop_peers_done(struct oc_kv_dropper *d);

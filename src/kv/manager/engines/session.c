@@ -348,7 +348,7 @@ static int greet(struct oc_kv_session *s, const Orbitkv__V1__Hello *hello, int f
     }
     if ((hello->features & OC_KV_REQUIRED_FEATURES) != OC_KV_REQUIRED_FEATURES) {
         return oc_error_set(err, OC_E_UNIMPLEMENTED,
-                            "the engine's orbitkv package is too old; install 0.8.0 or later");
+                            "the engine's orbitkv package is too old; install 0.9.0 or later");
     }
     if (hello->instance.len == 0 || hello->instance.len > OC_KV_INSTANCE_MAX || fds[1] < 0) {
         return oc_error_set(err, OC_E_INVALID,

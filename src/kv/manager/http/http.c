@@ -72,7 +72,7 @@ static int write_metrics(void *arg, struct oc_buf *out) {
 
     oc_kv_gauge(m->cache.metrics, OC_KV_M_RDMA_MISSING, m->transports.no_rdma.code != 0);
     oc_kv_gauge(m->cache.metrics, OC_KV_M_DROP_LIST, oc_kv_store_epochs(m->cache.store)->count);
-    oc_kv_gauge(m->cache.metrics, OC_KV_M_DROP_LIST_LIMIT, oc_kv_dropper_limit(&m->dropper));
+    oc_kv_gauge(m->cache.metrics, OC_KV_M_DROP_LIST_LIMIT, OC_KV_DROPPED_NAMES_MAX);
     oc_kv_pooler_update_metrics(&m->pooler);
     int r = oc_metrics_write(m->cache.metrics, out);
     r = r != 0 ? r : oc_metrics_write(m->cache.ssd.metrics, out);

@@ -336,7 +336,7 @@ static json_t *departed_of(const struct oc_kv_manager *m) {
 
 static json_t *drops_of(const struct oc_kv_manager *m) {
     return json_pack("{s:I,s:I}", "entries", (json_int_t)oc_kv_store_epochs(m->cache.store)->count,
-                     "limit", (json_int_t)oc_kv_dropper_limit(&m->dropper));
+                     "limit", (json_int_t)OC_KV_DROPPED_NAMES_MAX);
 }
 
 char *oc_kv_manager_describe(void *manager, uint8_t tenant) {
