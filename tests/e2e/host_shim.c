@@ -5,6 +5,7 @@
  *   BARE_FILE_SYSTEM  no size, no fallocate and no fsync of directories
  *   WALL_AHEAD_S      by how much the wall clock is ahead
  *   STALL_WHILE       the path of a file; while it exists, fdatasync does not return
+ *   SYNC_US           by how many microseconds fdatasync is slower
  *
  * The headers that declare these functions are left out, because they rename some of them. */
 #include <errno.h>
@@ -98,6 +99,15 @@ int fdatasync(int fd) {
     while (access(STALL_WHILE, 0) == 0) {
         usleep(10000);
     }
+    return (int)syscall(SYS_fdatasync, fd);
+}
+#endif
+
+#ifdef SYNC_US
+int usleep(unsigned us);
+
+int fdatasync(int fd) {
+    usleep(SYNC_US);
     return (int)syscall(SYS_fdatasync, fd);
 }
 #endif

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from cluster import LONG_LEASE, all_joined
 from harness import stubs, wait_for
-from history import seed_each_other
+from history import close_all, replicas, seed_each_other
 from test_replication_admin import call, members, settled
 from test_replication_operations import form
 from test_replication_recovery import cluster, read, write  # noqa: F401 (a fixture)
@@ -150,3 +150,65 @@ def test_a_node_that_is_full_of_invalid_values_is_refilled(cluster):
     all_joined([a, b.start()])
     assert a.stop() == 0
     assert len(hits(b, before)) >= len(before) - 2 * SLACK
+
+
+@pytest.fixture
+def default_nodes(tmp_path):
+    """Six nodes, not started, with the least disk limit that protects values from garbage."""
+    nodes = replicas(tmp_path, 6, "-max-disk-usage", "128MiB")
+    yield nodes
+    close_all(nodes)
+
+
+def age(nodes, count):
+    """Writes each value three times."""
+    seed_each_other(*nodes)
+    form(nodes)
+    for _ in range(3):
+        keys = write(nodes[0], {f"{i}/key": VALUE for i in range(count)})
+    return set(keys)
+
+
+def replace(running, new):
+    """Stops the first of the list, and appends the new node once it passes /ready."""
+    assert running.pop(0).stop() == 0
+    new.args += ["-seeds", ",".join(f"127.0.0.1:{node.gossip}" for node in running)]
+    running.append(new.start(timeout_s=180))
+
+
+@pytest.mark.long
+def test_replacing_aged_half_full_nodes_in_turn_keeps_every_value(default_nodes):
+    running = default_nodes[:3]
+    keys = age(running, 6000)
+    assert hits(running[0], keys) == keys
+    for new in default_nodes[3:]:
+        replace(running, new)
+    settled(running)
+    assert hits(running[0], keys) == keys
+    with running[0].client() as c:
+        assert set(c.list_all()) == keys
+
+
+@pytest.mark.long
+def test_a_full_node_that_has_stopped_holds_up_its_replacement_for_a_minute_only(default_nodes):
+    running = default_nodes[:3]
+    keys = age(running, 13_000)
+    replace(running, default_nodes[3])
+    settled(running)
+    # The other two nodes' values fill over 70 % of their disks.
+    assert len(hits(running[0], keys)) * len(VALUE) > 2 * 0.7 * (128 << 20)
+    with running[0].client() as c:
+        assert c.list_all()
+
+
+@pytest.mark.long
+def test_a_node_gets_its_values_back_after_the_default_hint_memory_has_overflowed(cluster):
+    a, b = nodes = form(cluster(2, 1))
+    keys = [f"{i}/".ljust(30_000, "k") for i in range(6000)]  # Half of them take 86 MiB of hints.
+    write(a, dict.fromkeys(keys[:500], b"old"))
+    b.kill()
+    wanted = write(a, dict.fromkeys(keys, b"new"))
+    assert "too many hints" in a.log()
+    b.start()
+    settled(nodes)
+    assert sum(value == b"new" for value in read(b, wanted).values()) == len(keys)

@@ -121,6 +121,22 @@ def test_a_program_that_looks_up_gets_its_true_hit_rate(manager, client):
     assert (ceiling["kind"], ceiling["hit_ratio"]) == ("lookups", 0.5)
 
 
+def test_a_program_that_looks_up_gets_its_hit_rate_and_ceiling_in_a_full_pool(kv):
+    manager = kv.manager(f"--pool-size={8 * PROMPT}")
+    blocks, data, hits = blocks_of(manager), bytearray(PROMPT), 0
+    for turn in range(128):
+        for prompt in ("system", turn % 64):
+            keys = hashes(LENGTH, prompt)
+            if found := blocks.lookup(keys):
+                hits += blocks.restore(keys[:found], bytearray(found * BLOCK))
+            blocks.save(keys, data)
+    asked, new = 256 * LENGTH, 65 * LENGTH
+    assert outcomes(manager, LOOKUPS) == [hits, asked - new - hits, new, 0]
+    ceiling = ceiling_of(manager)
+    assert ceiling["kind"] == "lookups"
+    assert ceiling["hit_ratio"] == pytest.approx(hits / asked, abs=0.01)
+
+
 def test_a_programs_lookups_do_not_hide_an_engines_figures(manager):
     cache = manager.connect()
     blocks = cache.namespace("model", BLOCK)

@@ -280,6 +280,63 @@ def test_a_models_drop_finds_blocks_that_have_migrated(kv, disk):
     assert old.traces(disk) == 0
 
 
+def age(manager, prompts):
+    """Saves so many prompts of other models. Their odd blocks need padding on the SSD."""
+    with manager.connect() as cache:
+        for seed in range(prompts):
+            blocks = cache.namespace(f"filler {seed % 5}", 5000, model="filler")
+            assert blocks.save(hashes(64, f"filler {seed} {time.time()}"), bytes(64 * 5000)) == 64
+            wait_idle(manager)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("ending", ["stop", "kill"])
+def test_a_models_drop_erases_it_from_tiers_that_are_aged_and_full(kv, disk, ending):
+    node = Node(kv, "objects").start()
+    manager = kv.manager("--pool-size=4mb", *ssd(disk, capacity="16mb"), *shared(node))
+    identities = [Prompt(f"identity {n}", 0, label="llama") for n in range(6)]
+    other = Prompt("other", 0, label="qwen")
+    for prompt in identities:
+        interleave(manager, prompt, other)
+        age(manager, 20)
+        assert other.is_served(manager)
+        wait_written(manager)
+        getattr(manager, ending)()
+        manager.start()
+    assert 1024 < manager.metric(ON_SSD) <= 2048, "it has room for 2,048 of the 7,680 saved"
+    assert identities[-1].traces(disk) == 24
+    assert all(len(prompt.objects(node)) == 8 for prompt in identities)
+    assert identities[-1].is_served(manager)  # Its bytes then lie in the pool's free memory.
+    dropped = run(manager, "drop", "llama", "--wait")
+    assert dropped.returncode == 0, dropped.stderr
+    for _ in ("at once", "after the pool's memory has been reused"):
+        assert [(p.traces(disk), p.objects(node)) for p in identities] == [(0, [])] * 6
+        assert other.is_served(manager)
+        age(manager, 16)
+    assert not any(prompt.is_served(manager) for prompt in identities)
+    assert_undamaged(manager)
+
+
+@pytest.mark.long
+def test_a_full_ssd_takes_other_models_blocks_during_an_erasure(kv, disk):
+    faults = Faults(build_fault_library(kv.directory), kv.directory / "faults")
+    manager = kv.manager("--pool-size=4mb", *ssd(disk, capacity="16mb"), env=faults.env)
+    private, other = Prompt("private", 0, 128), Prompt("other", 0, 128)
+    age(manager, 64)
+    interleave(manager, private, other)
+    faults.on("slow_holes")
+    private.of(manager).drop()
+    later = [Prompt("later", seed, 64) for seed in range(6)]
+    for prompt in later:
+        prompt.save(manager)
+        wait_idle(manager)
+    assert manager.metric("orbitkv_ssd_erase_pending") > 0
+    faults.off()
+    empty_pool(manager)
+    assert all(prompt.is_served(manager) for prompt in later)
+    assert_undamaged(manager)
+
+
 @pytest.mark.long
 def test_doctor_warns_before_the_list_of_drops_is_full(kv, disk):
     disk.mkdir(exist_ok=True)

@@ -258,8 +258,9 @@ until wait $child; code=$?; [ $code -lt 128 ]; do :; done; exit $code
 
 
 @pytest.mark.needs("network", "mounts")
-@pytest.mark.parametrize("init", [[], ["sh", "-c", PASSING_SCRIPT, "sh"]], ids=["none", "script"])
-def test_a_containers_stop_waits_for_the_engine_and_migrates_the_blocks(kv, machine, init):
+@pytest.mark.parametrize("inits", [0, 1, pytest.param(2, marks=pytest.mark.long)])
+def test_a_containers_stop_waits_for_the_engine_and_migrates_the_blocks(kv, machine, inits):
+    init = ["sh", "-c", PASSING_SCRIPT, "sh"] * inits
     etcd = kv.etcd()
     peer = kv.member(etcd, "peer", ["peer"], "--catalog-placement=auto", *PATIENT)
     words = [*line(f"--etcd-endpoints={etcd.endpoint}", *PATIENT)]

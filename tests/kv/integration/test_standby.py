@@ -50,6 +50,21 @@ def test_it_keeps_its_pool_but_no_block_that_was_dropped_meanwhile(kv):
 
 
 @pytest.mark.long
+def test_it_keeps_a_full_pool_beside_a_peer_that_is_full_too(kv):
+    a, b = join(kv, kv.etcd(), "ab", "ab", "--catalog-placement=auto", "--pool-size=4mb")
+    for seed in range(48):  # three times each pool
+        for manager in (a, b):
+            Prompt(manager.node_id, seed, 32).save(manager)
+    latest = [Prompt("a", seed, 32) for seed in range(44, 48)]
+    stand_by(a)
+    assert a.metric("orbitkv_pool_used_bytes") > 3 << 20
+    assert b.stop() == 0
+    a.connect()
+    wait_members(a)
+    assert all(prompt.is_served(a) for prompt in latest)
+
+
+@pytest.mark.long
 def test_it_serves_no_block_until_it_has_read_the_drops_again(kv):
     etcd = kv.etcd()
     manager = kv.member(etcd, "a", ["a"])

@@ -110,6 +110,31 @@ def test_a_browser_asks_for_a_token(kv):
     assert re.search("<main[^>]*hidden", page)
 
 
+def open_page(manager):
+    page_of = runpy.run_path(str(ROOT / "tests/e2e/browser_page.py"))["Page"]
+    return page_of(f"http://{manager.host}:{manager.http_port}/ui", 1280)
+
+
+@pytest.mark.browser
+def test_a_browser_accepts_a_token_that_is_pasted_with_bearer(kv):
+    (kv.directory / "tokens").write_text("secret\n")
+    with open_page(kv.manager(f"--http-token-file={kv.directory / 'tokens'}")) as page:
+        wait_for(lambda: "requires a bearer token" in page.text(), "the form")
+        page.evaluate('document.getElementById("token").value = "Bearer secret"')
+        page.evaluate('document.getElementById("login").requestSubmit()')
+        wait_for(lambda: "64.0 MiB" in page.text(), "the figures")
+
+
+@pytest.mark.browser
+def test_a_browser_keeps_listing_a_crashed_peer_that_held_no_catalog(kv):
+    a, crashed = join(kv, kv.etcd(), ["a", "crashed-peer"], "a")
+    crashed.kill()
+    a.wait_metric("orbitkv_membership_members", 1)
+    with open_page(a) as page:
+        wait_for(lambda: "a (this manager)" in page.text(), "the members")
+        assert "crashed-peer" in page.text()
+
+
 @pytest.mark.browser
 def test_a_browser_shows_what_served_the_prompts_and_why_engines_differ(kv):
     a, b = join(kv, kv.etcd(), "ab", "ab", *PATIENT)
