@@ -444,8 +444,7 @@ int ocache_cluster_drain(struct ocache_client *client, const struct ocache_optio
  * majority, or has not found its cluster. */
 int ocache_cluster_recover(struct ocache_client *client, const struct ocache_options *opt,
                            struct ocache_error *err);
-/* The same, but no node drops the values that the removed members may have overwritten. A node of
- * 0.8.0, whose `recovery` in struct ocache_replication is always empty, drops them anyway. */
+/* The same, but no node drops the values that the removed members may have overwritten. */
 int ocache_cluster_recover_keeping_values(struct ocache_client *client,
                                           const struct ocache_options *opt,
                                           struct ocache_error *err);
