@@ -14,6 +14,7 @@ from test_lost_writes import booted
 
 LIMIT = 128 << 20
 USED = 'ocache_disk_usage_bytes{type="total"}'
+KEYS = "ocache_keys_total"  # with expired ones, until they are swept
 ARGS = (*PORT, "-max-disk-usage", str(LIMIT), "-memory", "0")
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
@@ -81,10 +82,12 @@ def lose_power(node, tmp_path):
 def test_refills_of_expired_keys_put_no_other_value_in_doubt(new_node, tmp_path, evicts):
     node, pages = age(new_node(*ARGS)), [f"page/{i}" for i in range(100)]
     with Conn(node.resp_port) as c:
-        for _ in range(8):
+        for turn in range(6):
             assert puts(c, pages, 100, "EX", 2, "NX")
             assert puts(c, new_keys(200 if evicts else 0, 20), 30_000)
             wait_for(lambda: c("EXISTS", *pages) == 0, 60, "the pages to expire")
+            if turn % 2:  # The sweep leaves a tombstone only for a key that was refilled before it.
+                wait_for(lambda: node.metrics()[KEYS] == len(c("KEYS", "*")), 60, "the sweep")
         assert puts(c, pages, 100, "EX", 2, "NX")
     assert lose_power(node, tmp_path) <= len(pages)
 
