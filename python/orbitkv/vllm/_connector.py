@@ -532,6 +532,7 @@ class OrbitKVConnector(off.AnyMode):
         return KVConnectorTransferResults(finished_recving=ended, failed_recving=failed)
 
     def get_block_ids_with_load_errors(self) -> set[int]:
+        self._worker.loads.end_pass()  # With speculation, wait_for_save() comes only after this.
         return self._worker.loads.take_invalid_block_ids()
 
     def build_connector_worker_meta(self) -> Report | None:

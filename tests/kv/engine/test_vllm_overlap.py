@@ -127,3 +127,11 @@ def test_a_failed_layer_changes_no_reply_with_ngram_speculation(case, fault):
     options = {"environment": "triton"}
     result = case("failure", "ngram", options, admission="early", fault=fault, then="")
     assert result == {"wrong": 0, "failed": 1}
+
+
+@pytest.mark.parametrize("admission", ["at once", "early"])
+def test_ngram_speculation_samples_no_token_from_a_failed_layer(case, admission):
+    """vLLM then asks for a step's failed loads before it calls wait_for_save()."""
+    options = {"environment": "triton", "async_scheduling": False}
+    result = case("failure_in_the_last_pass", "ngram", options, admission=admission)
+    assert result == {"is_right": True, "failed": 1}

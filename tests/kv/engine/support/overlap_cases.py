@@ -166,6 +166,16 @@ def failure(engine, admission, fault, then):
     return {"wrong": wrong, "failed": failed, "has_killed_manager": fault == "killed"}
 
 
+def failure_in_the_last_pass(engine, admission):
+    """The pass that reads the lost layer also samples the first token."""
+    (right,) = prepare(engine, PROMPTS[1:2])
+    layers = Layers(engine, admission, lambda: False)
+    result = engine.ask(PROMPTS[1], max_tokens=4)
+    layers.release()
+    failed = engine.metric("orbitkv_failures", operation="overlap")
+    return {"is_right": result["tokens"] == right, "failed": failed}
+
+
 def failure_before_the_step(engine, then):
     """vLLM has hashed the blocks of a request that may run, but finds no room for its step."""
     right = prepare(engine, PROMPTS)
