@@ -116,6 +116,12 @@ def test_a_hit_has_the_blocks_of_the_adapter_that_vllm_runs(case, moment, cached
     assert result == {"cached": cached, "files": files}
 
 
+@pytest.mark.parametrize(("in_place", "files"), [(False, "old"), (True, "new")])
+def test_a_program_may_add_an_adapter_during_the_load_of_its_first_hit(case, in_place, files):
+    result = case("added_adapter", options={"enable_lora": True}, in_place=in_place)
+    assert result == {"files": files}
+
+
 @pytest.mark.parametrize("admission", ["at once", "early"])
 def test_a_pass_with_ngram_speculation_waits_for_each_layer(case, admission):
     result = case("hit", "ngram", {"environment": "triton"}, admission=admission)

@@ -107,12 +107,15 @@ class LoadedAdapters:
 
     def read_early(self, lora: Any, request_id: str) -> None:
         """vLLM reads a new adapter only after its request's blocks, when its files may differ."""
+        import torch  # The scheduler's side needs none.
+
         number = lora.lora_int_id
         if number in self._early:
             self._early[number].request_ids.add(request_id)
         elif number not in self._digests.by_id:
             try:
-                self._early[number] = _Early(lora.lora_path, self._read(lora), {request_id})
+                with torch.inference_mode(False):  # add_lora() scales the tensors outside a step.
+                    self._early[number] = _Early(lora.lora_path, self._read(lora), {request_id})
             except Exception as error:  # vLLM reports it when it loads the adapter.
                 self._log.warn("cannot read the LoRA adapter %r: %r", lora.lora_name, error)
 
@@ -124,7 +127,7 @@ class LoadedAdapters:
 
     def load(self, lora: Any) -> Any:
         early = self._early.pop(lora.lora_int_id, None)
-        if early and early.path == lora.lora_path:
+        if early and early.path == lora.lora_path and not lora.load_inplace:
             return early.loaded
         return self._read(lora)
 

@@ -25,6 +25,7 @@ from step_load_cases import (
 )
 from vllm.distributed.kv_transfer import get_kv_transfer_group
 from vllm.forward_context import get_forward_context
+from vllm.lora.request import LoRARequest
 
 from orbitkv.vllm import _connector
 from orbitkv.vllm._worker import loads as worker_loads
@@ -272,6 +273,26 @@ def replaced_adapter(engine, moment):
         assert old != new
     assert result["tokens"] == loaded
     return {"cached": result["cached"], "files": "old" if loaded == old else "new"}
+
+
+def added_adapter(engine, in_place):
+    """A program adds an adapter that the worker has read for a load. Its files have changed."""
+    engine.load_asynchronously()
+    prompt = tokens(1, 200)
+    with tempfile.TemporaryDirectory() as folder:
+        engine.write_adapter(Path(folder), 1)
+        old = engine.ask(prompt, 6, lora=["a", 1, folder])["tokens"]
+        engine.forget()
+        engine.add(prompt, 6, lora=["a", 2, folder])
+        engine.answer_together()
+        step_until(engine, engine.loading)
+        engine.write_adapter(Path(folder), 2)
+        assert engine.engine.add_lora(LoRARequest("a", 2, folder, load_inplace=in_place))
+        engine.finish()
+        added = engine.ask(prompt, 6, lora=["a", 2, folder], salt="again")["tokens"]
+        new = engine.ask(prompt, 6, lora=["a", 3, folder], salt="computed")["tokens"]
+    assert old != new and added in (old, new)
+    return {"files": "old" if added == old else "new"}
 
 
 def raced_tail(engine, failures):
