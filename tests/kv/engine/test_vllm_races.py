@@ -63,6 +63,10 @@ def test_a_race_ends_if_another_connector_loads_the_request(case):
     assert case("sibling_loads") == {"races": 0}
 
 
+def test_a_race_ends_if_its_request_has_searched_again_and_missed(case):
+    assert case("new_keys") == {"cached": 0, "requeues": 0, "declined": 0}
+
+
 def test_a_tail_that_does_not_arrive_does_not_count_as_cached(case):
     assert case("lost_tail") == {"cached": 0, "killed": True}
 

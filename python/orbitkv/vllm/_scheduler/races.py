@@ -191,6 +191,8 @@ class Races:
             is_admitted = state in (*LOADERS, State.RUNNING)
             if state is State.ENDED or (state is State.QUEUED and request.outcome.stays_open):
                 self._end(race)
+            elif race.phase is Phase.WAITING and is_admitted and not request.skipped_tokens:
+                self._end(race)  # It has searched again, or vLLM has the raced tokens by now.
             elif race.phase is Phase.WAITING and is_admitted:
                 race.phase, first = Phase.COMPUTING, max(request.load.stop, race.tokens.start)
                 race.uncached_tokens = len(range(first, race.tokens.stop))

@@ -153,6 +153,24 @@ def sibling_loads(engine):
     return {"races": len(engine.side._races._races)}
 
 
+def new_keys(engine):
+    """The keys change before the request is admitted, so the raced hit is no longer its own."""
+    leave_to_disk(engine, PROMPT)
+    engine.add(PROMPT, 1)
+    engine.answer_together()
+    (race,) = engine.side._races._races.values()
+    while race.is_reading:
+        engine.side._races._poll()
+    control = engine.side._races._control
+    with (
+        mock.patch.object(type(engine.side.weights), "suffix", b"other weights"),
+        mock.patch.object(control, "requeue", wraps=control.requeue) as requeue,
+    ):
+        (result,) = engine.finish()
+    declined = engine.metric("orbitkv_declined_tokens", operation="load", reason="slow_source")
+    return {"cached": result["cached"], "requeues": requeue.call_count, "declined": declined}
+
+
 def lost_tail(engine):
     """The manager dies before the tail is copied in its step, so all of the hit is computed."""
     leave_to_disk(engine, PROMPT)
