@@ -1,6 +1,7 @@
 """The programs of bench/kv report what happened, and end when they are told to."""
 
 import contextlib
+import json
 import os
 import runpy
 import socket
@@ -63,3 +64,15 @@ def test_too_few_rounds_are_refused_before_an_engine_starts():
 def test_capacity_counts_only_the_traffic_of_the_catalog(kv):
     capacity = runpy.run_path(str(ROOT / "bench/kv/capacity"))
     assert capacity["measure"](kv, 2, 1)["bytes_per_s"] < 50_000  # The simulator gives 21,000.
+
+
+@pytest.mark.needs("network")
+def test_the_agents_engines_can_drive_the_connector(tmp_path):
+    turns = [{"session": 0, "hash_ids": list(range(blocks))} for blocks in (2, 4)]
+    trace = tmp_path / "trace.jsonl"
+    trace.write_text("".join(json.dumps(turn) + "\n" for turn in turns))
+    build = os.environ.get("OCACHE_BUILD", ROOT / "build")
+    options = [f"--build={build}", "--pool-blocks=300", "--ssd-blocks=1200", "--deadline-ms=60000"]
+    command = [sys.executable, ROOT / "bench/kv/agents", trace, *options]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    assert "2 requests with 6 blocks" in done.stdout, done.stderr
