@@ -97,3 +97,12 @@ def test_the_connectors_events_match_the_engines(tmp_path, kind, options):
         wait_for(replayed, "the connector's events")
         events = stream.events(TOPIC)
         assert descriptions(events, "CPU") == descriptions(events, "GPU")
+
+
+def test_the_benchmark_can_time_the_events_and_turn_them_off(tmp_path):
+    with private_network(), Deployment(tmp_path) as kv:
+        config = {"enable_kv_cache_events": True, "publisher": "zmq", "topic": TOPIC}
+        config["endpoint"] = f"ipc://{kv.sockets / 'endpoint'}"
+        engine = kinds.start(kv, "dense", kv.manager(), kv_events_config=config)
+        runs = [engine.call("serve_with_events", [[tokens(n, 70), 1]], n == 0) for n in range(2)]
+        assert [run["blocks"] for run in runs] == [2, 0]

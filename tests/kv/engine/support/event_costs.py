@@ -15,9 +15,9 @@ def serve(driver, requests, enabled):
     totals = {"events_s": 0, "blocks": 0}
 
     def timed(hook):
-        def call(*args):
+        def call(*args, **kwargs):
             start_s = time.thread_time()
-            if events := hook(*args):
+            if events := hook(*args, **kwargs):
                 msgspec.msgpack.encode(events)  # as vLLM's publisher does on its own thread
                 stored = (event for event in events if hasattr(event, "token_ids"))
                 totals["blocks"] += sum(len(event.block_hashes) for event in stored)
