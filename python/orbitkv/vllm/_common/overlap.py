@@ -22,7 +22,7 @@ class Start(enum.Enum):
     """When a request runs."""
 
     AT_ONCE = enum.auto()  # The load is a part of its first step.
-    IN_MID_COPY = enum.auto()  # Every rank finds that the rest fits. It is then AT_ONCE.
+    IN_MID_COPY = enum.auto()  # When every rank finds that the rest fits.
     AT_END = enum.auto()  # After its load, if it has one. vLLM knows of a failure by then.
     RECOMPUTED = enum.auto()  # At once, without a load.
 
