@@ -36,8 +36,8 @@ class Engine(contextlib.ExitStack):
         self.head = self.controls = self.tag = 0
         channel = self.memory(4 * MIB)
         self.channel = self.enter_context(mmap.mmap(channel, 4 * MIB))
-        self.control(1, field(1, 1) + field(2, 0x7F) + field(3, b"raw"), channel, self.doorbell)
-        assert self.socket.recv(KIB).startswith(field(1, 1) + field(2, 0x7F))
+        self.control(1, field(1, 1) + field(2, 0xFF) + field(3, b"raw"), channel, self.doorbell)
+        assert self.socket.recv(KIB).startswith(field(1, 1) + field(2, 0xFF))
         self.control(3, field(1, 1) + field(2, MIB), self.memory(MIB))
 
     def memory(self, nbytes):
