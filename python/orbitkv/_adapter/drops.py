@@ -46,7 +46,7 @@ class DropWatch:
 
     def _ask(self, mark: int) -> None:
         found = max((namespace.last_drop() for namespace in self._namespaces), default=0)
-        if self.known.mark is None:  # The manager has just come.
+        if self.known.mark is None:  # This is the first answer since the manager connected.
             self._before_watch = found
         last = found if found > self._before_watch else 0
         self.known = Drops(max(self.known.last, last), mark)

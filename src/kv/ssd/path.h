@@ -12,7 +12,7 @@ struct oc_kv_reader {
     struct oc_kv_path *path;
     struct oc_kv_ring *ring;
     struct oc_kv_ssd_batch *batch;
-    bool verifies; /* the disk has done its part */
+    bool verifies; /* its reads have completed */
     uint64_t start_ns;
     /* Ticks of the watchdog since the directory, and since this batch, last made progress. */
     unsigned ticks, own_ticks;

@@ -5,8 +5,8 @@
  * series take turns at each directory, one batch at a time. A run wakes its waiters whenever its
  * first batch ends, so a prefix grows in small steps.
  *
- * A batch is verified as its blocks arrive, unless others wait behind it. Then it first gives its
- * turn at the disk to the next, because some disks complete all requests at once. */
+ * A batch is verified as its blocks arrive, unless other batches are queued. The next batch is
+ * then submitted first, because some disks complete all requests at once. */
 #include <stdlib.h>
 
 #include "base/log.h"
@@ -255,7 +255,7 @@ static void dispatch(struct oc_kv_path *p) {
     uint64_t tick_ms = (ssd->cfg.read_timeout_ms + TICKS_MAX - 1) / TICKS_MAX;
     unsigned reads = count_reads(p);
 
-    atomic_store(&p->files.write_depth, ssd->cfg.write_depth); /* a burst gives way at once */
+    atomic_store(&p->files.write_depth, ssd->cfg.write_depth); /* ends a burst at once */
     for (unsigned i = 0; i < p->reader_count && !oc_list_empty(&p->batches); i++) {
         struct oc_kv_reader *r = &p->readers[i];
 

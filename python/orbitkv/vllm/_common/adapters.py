@@ -107,7 +107,7 @@ class LoadedAdapters:
 
     def read_early(self, lora: Any, request_id: str) -> None:
         """vLLM reads a new adapter only after its request's blocks, when its files may differ."""
-        import torch  # The scheduler's side needs none.
+        import torch  # The scheduler's side does not need torch.
 
         number = lora.lora_int_id
         if number in self._early:

@@ -100,7 +100,7 @@ class Engine:
         self._is_in_call = False  # Whether the workers know that the engine goes on stepping.
         self._is_in_loop = False  # Whether the program has run between two steps of a request.
         self._program_call: object = None  # The program has waited in it since the last comparison.
-        self._is_trained = False  # Whether it has had a call that only a trainer makes.
+        self._is_trained = False  # Whether it has received a call that only a trainer makes.
 
     @property
     def scheduler(self) -> Any:

@@ -239,7 +239,7 @@ class CostModel:
             return False
         if load.start < request.prompt.end_of_media():  # An encoder's time is unknown.
             return False
-        # An idle engine has no steps to wait for, and behind other prefills the wait is hidden.
+        # An idle engine has no steps to wait for, and after other prefills the wait is hidden.
         return self._queue.count(*IN_BATCH) > 0 and self.backlog_tokens(request) < self._min_tokens
 
     def admit(self, request: TrackedRequest) -> None:

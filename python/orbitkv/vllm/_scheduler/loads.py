@@ -89,7 +89,7 @@ class Loads:
             return None
         if request.state is State.LOADING:
             self._requeue_waiters(request)
-            self._enter(request, State.LOAD_DISCARDED)  # Another try might fail for ever.
+            self._enter(request, State.LOAD_DISCARDED)  # A retry might never succeed.
         elif request.state in (State.SEARCHING, State.ANSWERED):
             self._requeue_if_stale(request)
 

@@ -29,20 +29,20 @@ from .batching import Batching
 from .request import IN_BATCH, LOADERS, State, TrackedRequest
 from .shared_loads import should_wait
 
-# Beyond the free places. With these, the next place that is freed does not stand empty.
+# Searches beyond the batch's free places, so that a freed place is filled at once.
 _SPARE_LOADS = 2
 _SPARE_SEARCHES = 8
 # These begin in the order of arrival, so they may precede a more urgent request.
 _EARLY_SEARCHES = 8
 # A search in the pool, or a short load from it, takes fewer steps than this.
 _RESERVED_STEPS = 8
-# So many may wait with a search, whatever their size. Freed blocks then do not stand empty.
+# This many requests may wait with a search, whatever their size, to use freed blocks at once.
 _MIN_NEXT, _MIN_SLOW = 2, 4
 # Each takes some of the connection's requests.
 _MAX_LEASES = 64
 # vLLM may ask about so many more requests in a step, because some need no search.
 _MAX_REFUSALS = 4
-# The same for requests without an adapter slot. Those behind them may be able to run.
+# The same for requests without an adapter slot. Later requests may be able to run.
 _MAX_SKIPS = 64
 # Of the requests that vLLM has not asked about for so many steps, only so many keep their search.
 _UNASKED_STEPS, _MAX_UNASKED = 8, 32
@@ -154,7 +154,7 @@ class Queue:
         return sum(1 for each in requests if each.search and each.search.holds_lease)
 
     def is_unasked(self, request: TrackedRequest) -> bool:
-        """Whether vLLM has long stopped its walks before this request, which has a search."""
+        """Whether the request has a search, but vLLM has not asked about it for many steps."""
         return self.step - request.asked_step > _UNASKED_STEPS
 
     def fallen_back(self) -> list[TrackedRequest]:
